@@ -10,7 +10,7 @@ from twisted.internet.task import deferLater
 from serfd.events import Instance, MemberEventKind, Service, ServiceChange, ServiceEvent
 from serfd.hooks import hookimpl
 from serfd.hooks._bundled import resync_of
-from serfd.host.api.plugin_agent import PluginAgent
+from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.script.script_host import Running, member, result
 
 LEAVE, FAILED, UPDATE = MemberEventKind.LEAVE, MemberEventKind.FAILED, MemberEventKind.UPDATE
@@ -270,7 +270,7 @@ def slow_script(monkeypatch):
         events.append(env["SERF_EVENT"].removeprefix("member-"))
         return deferLater(agent.reactor, 30, result, int(argv[-1] == "false"))
 
-    monkeypatch.setattr(PluginAgent, "run", run_slowly)
+    monkeypatch.setattr(VirtualAgent, "run", run_slowly)
     return events
 
 

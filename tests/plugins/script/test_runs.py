@@ -137,7 +137,7 @@ def test_a_rollback_behind_a_skipped_script_is_waiting_after_a_restart(deploys, 
     fleet.restart(how)
     fleet.run(62)
     assert fleet.states() == [("", "running"), ("1", "waiting")]
-    left = fleet.look("n2").rows[0]
+    (left,) = (row for row in fleet.look("n2").rows if row["state"] == "running")
     assert (left["event"], left["pid"]) == ("before-restart", fleet.last.pid)
     assert fleet.row("1")["waits_for"] == "an earlier script"
     assert WAITING_NOTE in fleet.notes
@@ -192,13 +192,12 @@ def test_a_script_of_a_removed_section_is_listed_and_decides(deploys, waits, wor
     assert (wait.result, fleet.states()) == (result, [])
 
 
-def test_a_wait_outlasts_a_script_that_outlasts_its_hook(deploys):
+def test_hook_timeout_limits_each_script_and_not_their_sum(deploys):
     fleet = deploys(Plan(15), Plan(18), hook_timeout=20)
     wait = fleet.deploy(seconds=30)
-    assert (wait.result, fleet.states()) == ("", [("0", "failed"), ("0", "running")])
+    assert (wait.result, fleet.states()) == ("", [("0", "running")])
     fleet.run(10)
-    assert (wait.result, fleet.states()) == ("failed", [("0", "failed")])
-    assert fleet.row("0")["error"].endswith("did not finish in time (hook_timeout)")
+    assert (wait.result, fleet.states()) == ("succeeded", [("0", "handled")])
 
 
 @pytest.mark.parametrize("waits", [False, True])
@@ -236,7 +235,7 @@ def test_a_retry_or_a_reload_during_a_run_leaves_no_trace_of_doubt(deploys):
 
 
 def test_a_script_that_is_killed_has_its_own_output_and_names_the_setting(deploys):
-    fleet = deploys(HANGS, HANGS, hook_timeout=20)
+    fleet = deploys(HANGS, Plan(), HANGS, hook_timeout=20)
     fleet.deploy(seconds=25)
     fleet.deploy(seconds=25)
     assert [fleet.row(payload)["error"][-8:] for payload in "01"] == ["output-0", "output-1"]
@@ -251,7 +250,7 @@ def test_other_members_learn_how_a_script_has_ended_also_after_a_restart(deploys
     fleet.deploy(seconds=25)
     fleet.restart("kill")
     (row,) = fleet.rows_of_all()
-    assert row["error"].endswith("exit status 3" if plan is FAILS else "in time (hook_timeout)")
+    assert row["error"].endswith("exit status 3" if plan is FAILS else "20s (hook_timeout)")
     assert "output-0" in fleet.row("0")["error"]
 
 
@@ -307,7 +306,7 @@ def test_a_failure_stays_if_serfd_is_killed_during_the_events_next_script(deploy
     fleet.restart("kill")
     fleet.run(2)
     assert (fleet.states(), FAILED_NOTE in fleet.notes) == ([("0", "failed")], True)
-    assert fleet.row("0")["error"].endswith("output-0")
+    assert fleet.row("0")["error"].endswith("output-0; its handler has been removed")
 
 
 def test_the_replay_of_an_older_deploy_does_not_outdate_one_that_fails_again(deploys):
@@ -332,7 +331,7 @@ def test_no_remedy_advises_the_retry_of_a_skipped_event(deploys, is_hung):
     fleet.run(1)
     program_ends(fleet, fleet.last, -9)
     fleet.run(2)
-    assert fleet.agent("n2").problems()
+    assert bool(fleet.agent("n2").problems()) == is_hung
     assert not advises_retry()
 
 
@@ -370,12 +369,13 @@ def test_a_run_that_is_cut_off_on_the_only_member_with_a_handler_is_unknown(depl
     fleet.run(2)
     wait = fleet.deploy()
     fleet.kill("n2", down_for=None if waits else 1)
+    program_ends(fleet, fleet.last, -9)
     fleet.run(70)
     assert wait.result == "unknown"
 
 
 def test_a_copy_of_another_members_state_does_not_vouch_for_a_missed_event(deploys):
-    fleet = deploys()
+    fleet = deploys(has_snapshots=False)
     fleet.add()
     fleet.run(5)
     fleet.stop("n3")

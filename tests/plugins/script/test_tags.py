@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.task import deferLater
 
-from serfd.host.api.plugin_agent import PluginAgent
+from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.script.script_host import result
 
 HANDLERS = ["member-join,member-update=set", "member-leave,member-failed=remove"]
@@ -27,7 +27,7 @@ class Scripts:
 @pytest.fixture
 def scripts(monkeypatch):
     scripts = Scripts()
-    monkeypatch.setattr(PluginAgent, "run", lambda *args, **kwargs: scripts.run(*args, **kwargs))
+    monkeypatch.setattr(VirtualAgent, "run", lambda *args, **kwargs: scripts.run(*args, **kwargs))
     return scripts
 
 
