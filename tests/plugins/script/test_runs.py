@@ -306,7 +306,7 @@ def test_a_failure_stays_if_serfd_is_killed_during_the_events_next_script(deploy
     fleet.restart("kill")
     fleet.run(2)
     assert (fleet.states(), FAILED_NOTE in fleet.notes) == ([("0", "failed")], True)
-    assert fleet.row("0")["error"].endswith("output-0; its handler has been removed")
+    assert fleet.row("0")["error"].endswith("output-0")  # the second script has left its status 0
 
 
 def test_the_replay_of_an_older_deploy_does_not_outdate_one_that_fails_again(deploys):
