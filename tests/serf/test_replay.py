@@ -120,10 +120,11 @@ def test_gossip_waits_for_a_replay_that_is_merged_slowly():
     assert (got + names(one)).index("live") == 2 * 493
 
 
-def test_a_members_own_state_is_no_replay():
-    one = OneNode("n2", remembered=MEMBER, replay_on_join="restart")
+def test_a_members_own_state_is_neither_a_replay_nor_another_clusters():
+    one = OneNode("n2", remembered=MEMBER)
+    one.node.layer.resume(unmet=frozenset())
     one.hear_serf(message("live", 9))
-    one.merge(state((9, "live")), asked=True, join=True, source="n1")
+    one.merge(state((9, "live"), members=["n1"]), asked=True, join=True, source="n1")
     one.run_until(2.0, answering=["n2"])
     one.merge(state((7, "a"), (8, "b")), asked=True)
     assert names(one) == ["a", "b", "live"]

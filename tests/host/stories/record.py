@@ -174,7 +174,7 @@ class Record:
         self.retries, self.skips = [], []
         self.waits_of_clients = []
         self.superseded = {}
-        """By event and member, when `once` has listed the event there instead of calling the hook."""
+        """By event and member, when `once` has listed the event there without a call."""
         self.full_disks = []
         self.kept = set()
         """The events that some member still has for a replay when the story ends."""
