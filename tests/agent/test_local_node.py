@@ -49,3 +49,16 @@ def test_a_snapshot_whose_sync_has_failed_is_replaced_by_a_copy(hand_turned, tmp
     assert path.stat().st_ino != inode
     assert path.read_text().startswith("clock: 7\n")
     node.stop()
+
+
+def test_a_snapshot_in_the_state_directory_that_cannot_be_opened_stops_no_start(
+    hand_turned, tmp_path
+):
+    (path := tmp_path / "n1.snapshot").mkdir()
+    config = Config(
+        node_name="n1", bind="127.0.0.1:0", state_dir=str(tmp_path), snapshot_path=str(path)
+    )
+    node = LocalNode(Agent, config, hand_turned, Metrics(), stop=print)
+    node.start()
+    assert [problem.subject for problem in node.agent.problems()] == [str(path)]
+    node.stop()

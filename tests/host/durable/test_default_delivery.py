@@ -8,6 +8,8 @@ from serfd.agent.last_run import BEHIND_FILE, FILE, Boot
 from serfd.errors import CommandError
 from serfd.host.durable import mailbox
 from serfd.host.durable.journal_file import JournalFile
+from serfd.problems import HistoryEntry
+from serfd.storage.history_file import HistoryFile
 from serfd.storage.open_files import LOOK_INTERVAL
 from serfd.testing.virtual_machine import VirtualMachine
 from tests.host.snapshots import snapshots  # noqa: F401 - a fixture
@@ -181,6 +183,24 @@ def test_a_plugin_that_was_removed_meanwhile_does_not_run_its_old_events(start):
     op.stuck.clear()
     op.cluster.load(op.plugin)
     assert (op.done, failed(op)) == ([], ["old"])
+
+
+def test_a_start_of_another_release_in_between_lets_no_old_event_run(start, tmp_path):
+    op = start()
+    kill_with_work_left(op)
+    history = HistoryFile(tmp_path / "history.sqlite")
+    history.append([HistoryEntry(1.0, "start", "n1", "serfd started")] * 2)
+    history.close()
+    restart(op)
+    assert (op.begun, failed(op)) == (["ended", "running"], ["running", "waiting", "missed"])
+
+
+def test_a_plugin_whose_directory_cannot_be_made_still_gets_its_events(start, tmp_path):
+    (tmp_path / "job").touch()
+    op = start()
+    send(op, "deploy")
+    assert op.done == ["deploy"]
+    assert "cannot write" in op.cluster.problems()[0].cause
 
 
 def test_after_a_failed_write_no_event_runs_again(start, tmp_path):

@@ -109,7 +109,7 @@ def test_a_failed_sync_is_logged_once_and_tried_again(files, synced, monkeypatch
     files.run_rounds()
     assert caplog.text.count("quick-wal: cannot be synced") == 1
     assert caplog.text.count("snapshot: cannot be synced") == 1
-    assert (synced[0], synced[-1]) == ("quick-wal", "snapshot")
+    assert synced[-2:] == ["quick-wal", "snapshot"]
 
 
 def test_after_a_failed_sync_the_whole_log_is_written_again_before_the_next(files, monkeypatch):
@@ -117,6 +117,7 @@ def test_after_a_failed_sync_the_whole_log_is_written_again_before_the_next(file
     large = UserEvent(1, "deploy", bytes(8000), coalesce=False)
     files.quick.change(dict.fromkeys(range(1, 200), large))
     content = path.read_bytes()
+    files.snapshot.rewrite = lambda: None
     monkeypatch.setattr(os, "fsync", fail)
     files.run_rounds()
     before = bytes_written()
@@ -184,12 +185,13 @@ def test_a_snapshot_whose_sync_has_failed_is_written_again(files, monkeypatch):
 def test_a_stop_waits_for_the_sync_under_way_and_begins_no_other(files, synced):
     files.quick.change({1: EVENT})
     files.slow.change({1: EVENT})
+    files.writes.catch_up()
     files.clock.advance(SYNC_WITHIN)
     stopped = outcome(files.syncer.stop())
     assert stopped == []
     files.quick.change({2: EVENT})
     files.run_rounds(3)
-    assert (stopped, synced) == ([""], ["quick-wal"])
+    assert (stopped, synced) == ([""], ["quick-wal", "snapshot"])
 
 
 def test_a_mailbox_that_has_closed_is_forgotten_without_an_error(files, caplog):

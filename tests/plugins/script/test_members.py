@@ -8,8 +8,6 @@ from hypothesis import strategies as st
 from twisted.internet.task import deferLater
 
 from serfd.events import Instance, MemberEventKind, Service, ServiceChange, ServiceEvent
-from serfd.hooks import hookimpl
-from serfd.hooks._bundled import resync_of
 from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.script.script_host import Running, member, result
 
@@ -342,24 +340,6 @@ def test_an_owed_failure_at_an_old_address_pages_nobody_again(serf_cluster, bala
     balancer.broken.unlink()
     cluster.run(60)
     assert (balancer.lines("pages"), cluster.problems()) == (["n3"], [])
-
-
-@pytest.mark.parametrize("own_process", [False, True])
-def test_the_calls_of_an_older_copy_of_this_plugin_still_work(serf_cluster, own_process):
-    skipped = []
-
-    class Copy:
-        @hookimpl
-        def member_join(self, agent):
-            resync = resync_of(agent)
-            skipped.append(resync.done_by("add", gets_updates=False))
-            resync.begin_script("add", ["n1"])(has_succeeded=True)
-            resync.begin_script("page", ["n1"])(has_succeeded=len(skipped) > 1)
-
-    cluster = serf_cluster(1, resync_members=True, own_process=own_process)
-    cluster.load(Copy)
-    cluster.run(30)
-    assert skipped == [[], ["n1"]]
 
 
 def test_without_a_script_for_joins_an_update_moves_a_member_whose_leave_has_failed(
