@@ -165,7 +165,7 @@ def test_a_reload_that_cancels_a_skipped_call_does_not_repeat_it(operate, durabl
 def test_an_event_that_the_plugins_process_has_in_advance_cannot_be_skipped(operate):
     op = operate(own_process=True, durable=False)
     op.slow = {"a", "b"}
-    op.send("a", "b", "c", "d")
+    op.send("a", "b", "c", "d", wait=0.1)
     op.slow = {"b"}
     op.wait()
     assert refusal(op.skip("c")).startswith("the plugin's own process has it already")

@@ -133,8 +133,6 @@ def test_a_superseded_event_that_a_replay_brings_is_listed_and_can_be_retried(op
     fail_everywhere(op, "v2")
     op.send("v3", wait=5)
     op.cluster.restart("n3")
-    for event in op.cluster.user_events("n1")[1:]:
-        op.cluster._hosts["n3"].daemon.agent.publish(event)
     op.wait(10)
     assert op.done == ["v1", "v3"]
     assert op.states(on="n3")["v2"] == "failed"

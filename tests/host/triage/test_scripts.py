@@ -51,7 +51,7 @@ def test_a_retry_runs_the_handler_that_has_replaced_the_failed_ones(operate):
         == "script 'cat': exit status 1: v1; script 'exit': exit status 126"
     )
     op.cluster.reload(handlers=["user=true"])
-    op.retry("v1")
+    op.retry("all")
     assert failed_names(op) == []
 
 
