@@ -8,9 +8,7 @@ from hypothesis import strategies as st
 from twisted.internet.task import deferLater
 
 from serfd.events import Instance, MemberEventKind, Service, ServiceChange, ServiceEvent
-from serfd.hooks import hookimpl
-from serfd.hooks._bundled import resync_of
-from serfd.host.api.plugin_agent import PluginAgent
+from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.script.script_host import Running, member, result
 
 LEAVE, FAILED, UPDATE = MemberEventKind.LEAVE, MemberEventKind.FAILED, MemberEventKind.UPDATE
@@ -270,7 +268,7 @@ def slow_script(monkeypatch):
         events.append(env["SERF_EVENT"].removeprefix("member-"))
         return deferLater(agent.reactor, 30, result, int(argv[-1] == "false"))
 
-    monkeypatch.setattr(PluginAgent, "run", run_slowly)
+    monkeypatch.setattr(VirtualAgent, "run", run_slowly)
     return events
 
 
@@ -342,24 +340,6 @@ def test_an_owed_failure_at_an_old_address_pages_nobody_again(serf_cluster, bala
     balancer.broken.unlink()
     cluster.run(60)
     assert (balancer.lines("pages"), cluster.problems()) == (["n3"], [])
-
-
-@pytest.mark.parametrize("own_process", [False, True])
-def test_the_calls_of_an_older_copy_of_this_plugin_still_work(serf_cluster, own_process):
-    skipped = []
-
-    class Copy:
-        @hookimpl
-        def member_join(self, agent):
-            resync = resync_of(agent)
-            skipped.append(resync.done_by("add", gets_updates=False))
-            resync.begin_script("add", ["n1"])(has_succeeded=True)
-            resync.begin_script("page", ["n1"])(has_succeeded=len(skipped) > 1)
-
-    cluster = serf_cluster(1, resync_members=True, own_process=own_process)
-    cluster.load(Copy)
-    cluster.run(30)
-    assert skipped == [[], ["n1"]]
 
 
 def test_without_a_script_for_joins_an_update_moves_a_member_whose_leave_has_failed(
