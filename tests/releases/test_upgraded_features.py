@@ -8,7 +8,7 @@ import pytest
 from plugins.webhook.timing import INTERVAL
 from serfd import client
 from tests.plugins.webhook.receivers import receiver
-from tests.releases.sources import ROOT, code_of
+from tests.releases.sources import ROOT, last_release_in
 from tests.system.processes import agents, until, until_is
 
 __all__ = ["agents", "receiver"]
@@ -65,7 +65,7 @@ def test_a_rolling_upgrade_keeps_one_holder_and_each_post(agents, receiver, tmp_
             until_is("the posts", posts, [expected] * 2)
         time.sleep(2 * INTERVAL)  # no condition: a member that doubts a post repeats it by then
 
-    old_code = code_of("0.16.0", tmp_path / "0.16.0")
+    old_code = last_release_in(tmp_path / "0.16.0")
     running, expected = {}, []
     for name in NAMES:
         (tmp_path / name).mkdir()
