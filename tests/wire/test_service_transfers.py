@@ -13,7 +13,6 @@ from serfd.wire.excerpts import DEFINITIONS_MAX
 from serfd.wire.service_messages import WHOLE_MAX, digest_of
 from serfd.wire.service_transfers import (
     NO_BASE,
-    TransferRequest,
     decode_answer,
     decode_request,
     encode_answer,
@@ -34,7 +33,7 @@ def test_a_request_names_its_bases_in_reverse():
     wanted, base = b"w" * 15, bytes(range(15))
     request = encode_request({wanted: base})
     assert request == wanted + b"\xff" * 15 + base[::-1]
-    assert decode_request(request) == TransferRequest({wanted: base})
+    assert decode_request(request) == {wanted: base}
 
 
 @pytest.mark.parametrize("size", [14, 15, 129 * 15])
@@ -45,7 +44,7 @@ def test_a_request_has_whole_digests_a_separator_and_a_limit(size):
 
 def test_a_difference_has_only_the_rows_that_its_base_lacks():
     old, new = msgpack.packb([row(1), row(2), row(3)]), msgpack.packb([row(2), row(9), row(3)])
-    answer = encode_answer(TransferRequest({digest_of(new): digest_of(old)}), by_digest(old, new))
+    answer = encode_answer({digest_of(new): digest_of(old)}, by_digest(old, new))
     [[base, packed]] = msgpack.unpackb(answer)
     assert base == digest_of(old)
     assert msgpack.unpackb(zlib.decompress(packed)) == [0, 2, msgpack.packb(row(9)), 3]
@@ -59,7 +58,7 @@ definitions = st.binary(min_size=600, max_size=700) | st.lists(st.integers(0, 30
 @given(definitions, definitions, st.booleans())
 def test_any_definitions_arrive_unchanged_from_any_base(old, new, has_base):
     known = by_digest(old, new) if has_base else by_digest(new)
-    answer = encode_answer(TransferRequest({digest_of(new): digest_of(old)}), known)
+    answer = encode_answer({digest_of(new): digest_of(old)}, known)
     assert decode_answer(answer, by_digest(old)) == by_digest(new)
 
 
@@ -70,14 +69,12 @@ def test_long_definitions_arrive_whole_and_have_the_digest_of_an_excerpt():
     last = row(63, 1000, {"serfd~whole": sha256(whole).hexdigest()[:30]})
     excerpt = msgpack.packb([*rows[:63], last])
     assert sha256(excerpt).digest()[:15] == digest_of(whole)
-    assert decode_answer(encode_answer(TransferRequest(wanted), by_digest(whole)), {}) == by_digest(
-        whole
-    )
+    assert decode_answer(encode_answer(wanted, by_digest(whole)), {}) == by_digest(whole)
 
 
 def test_an_answer_leaves_out_what_does_not_fit():
     large = [b"a" * 40_000, b"b" * 40_000, b"c"]
-    request = TransferRequest(dict.fromkeys(by_digest(*large), NO_BASE))
+    request = dict.fromkeys(by_digest(*large), NO_BASE)
     assert [*decode_answer(encode_answer(request, by_digest(*large)), {}).values()] == large[::2]
 
 
