@@ -1,12 +1,12 @@
 """Hides the arguments in the events and queries by which the plugin `runner` starts a job."""
 
 import json
-import re
 
 from serfd.hooks._bundled import HIDDEN
 
 _NAME = "run"
-_SIGNATURE = re.compile(rb"\A[0-9a-f]{64} ")
+_SIGNATURE_SIZE = 65
+"""With the byte that follows it, for which the runner accepts any."""
 
 
 def public_payload(name: str, payload: bytes) -> bytes:
@@ -16,8 +16,9 @@ def public_payload(name: str, payload: bytes) -> bytes:
     """
     if name != _NAME:
         return payload
+    body = payload if payload.lstrip().startswith(b"{") else payload[_SIGNATURE_SIZE:]
     try:
-        request = json.loads(_SIGNATURE.sub(b"", payload))
+        request = json.loads(body)
     except (ValueError, RecursionError):
         return payload
     match request:
