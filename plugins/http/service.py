@@ -44,36 +44,38 @@ class HttpService:
 
     def answer(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
         """Answer a request, immediately or later."""
-        right = self._right_of(request) if self._access.has_session(request) else Right.NONE
+        session = self._caller(request) if self._access.has_session(request) else None
         try:
             answer = self._answer(request)
         except (Refused, CommandError) as error:
             answer = _refusal(error)
         cors_headers = self._access.cors(request)
         if isinstance(answer, HttpAnswer):
-            return _with(self._guarded(answer, request, right), cors_headers)
+            return _with(self._guarded(answer, request, session), cors_headers)
         later = answer if isinstance(answer, Deferred) else Deferred.fromCoroutine(answer)  # type: ignore[arg-type]
-        later = later.addCallback(self._guarded, request, right)
+        later = later.addCallback(self._guarded, request, session)
         return later.addErrback(_caught).addCallback(_with, cors_headers)
 
-    def _guarded(self, answer: HttpAnswer, request: HttpRequest, right: Right) -> HttpAnswer:
-        """Let a client read an answer only while it has the `right` that its session gave it.
+    def _guarded(
+        self, answer: HttpAnswer, request: HttpRequest, session: Caller | None
+    ) -> HttpAnswer:
+        """Let a client read an answer only while it is still the user of its `session`.
 
-        A stream, or a request that waits for a change, may outlast the session.
+        A stream, or a request that waits for a change, may outlast the session. Comparing rights
+        is not enough, because an answer may depend on the user too.
         """
-        if right is Right.NONE:
+        if session is None:
             return answer
 
         def is_allowed() -> bool:
-            return self._right_of(request) >= right
+            return self._caller(request) == session
 
         if request.method in READING and answer.stream is None and not is_allowed():
             return problem(401, "the session has ended", headers=_ASK_TOKEN)
         return guarded(self._agent, answer, is_allowed)
 
-    def _right_of(self, request: HttpRequest) -> Right:
-        caller = self._access.caller(request, self._agent.reactor.seconds())
-        return Right.NONE if caller is None else caller.right
+    def _caller(self, request: HttpRequest) -> Caller | None:
+        return self._access.caller(request, self._agent.reactor.seconds())
 
     def _answer(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
         if request.path not in OPEN:
@@ -137,7 +139,7 @@ class HttpService:
 
     def _authorized_caller(self, request: HttpRequest, needed: Right) -> Caller:
         """Return the client. Raises Refused if it lacks the right, or the body has another type."""
-        caller = self._access.caller(request, self._agent.reactor.seconds())
+        caller = self._caller(request)
         if caller is None:
             raise Refused(401, "the token is not valid", headers=_ASK_TOKEN)
         if caller.right < needed:

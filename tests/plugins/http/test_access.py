@@ -383,13 +383,14 @@ def test_a_stream_ends_when_its_session_expires(serf_cluster):
     assert client.is_closed
 
 
-def test_a_stream_outlasts_a_session_that_its_client_does_not_need(cluster):
+def test_a_stream_ends_with_its_session_even_if_anybody_has_its_right(cluster):
     cluster.load("http", tokens=TOKENS)
     cookie = log_in(cluster, "read")
     client = follow(cluster, cookie=cookie)
     ask(cluster, "DELETE", "/v1/session", cookie=cookie)
     cluster.user_event("deploy")
-    assert [kind for _, kind, _ in client.records()] == ["user"]
+    cluster.run(1)
+    assert (client.records(), client.is_closed) == ([], True)
 
 
 def test_a_request_that_waits_is_refused_if_its_session_has_ended_meanwhile(cluster):
