@@ -11,6 +11,9 @@ export class Refused extends Error {
   }
 }
 
+/** Return the error for a success that cannot have come from this node. */
+export const foreignAnswer = () => new Refused({ ...NO_ANSWER, detail: "Something else has answered, such as a proxy's login page" }, 0);
+
 /**
  * Send a request, and yield the text of its answer piece by piece. Throws Refused.
  * It gives up at `signal`, or after `silenceMax` without a byte. A change may take any time.
@@ -36,7 +39,8 @@ async function* request(method, path, { body, signal, silenceMax = method === "G
     });
     if (!answer.ok) {
       const ofProxy = { ...NO_ANSWER, detail: `A proxy reports status ${answer.status}` };
-      throw new Refused(await answer.json().catch(() => ofProxy), answer.status);
+      const problem = await answer.json().catch(() => undefined);
+      throw new Refused(problem?.title ? problem : ofProxy, answer.status);
     }
     const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
     for (;;) {
@@ -60,7 +64,7 @@ async function parsed(pieces) {
   try {
     return JSON.parse(text);
   } catch {
-    throw new Refused({ ...NO_ANSWER, detail: "Something else has answered, such as a proxy's login page" }, 0);
+    throw foreignAnswer();
   }
 }
 

@@ -3,7 +3,7 @@
 // Every few seconds the page asks for the node's status, which names the node's latest event. Once the stream
 // has brought that event, the members are confirmed as of that question. An open connection proves nothing.
 
-import { get } from "./api.js";
+import { foreignAnswer, get } from "./api.js";
 
 export const CONFIRMED_FOR = 10_000; // milliseconds for which an answer counts as current
 const INTERVAL = 3000;
@@ -42,6 +42,7 @@ export function keepContact(store, catchUp) {
     const session = await get("v1/session", { silenceMax: SILENCE_MAX });
     if (store.session === before) store.setSession(session); // else the user has logged in meanwhile
     const status = await get("v1/status", { silenceMax: SILENCE_MAX });
+    if (!status?.last_event) throw foreignAnswer();
     store.setStatus(status);
     if (unconfirmed.length) catchUp();
     unconfirmed = unconfirmed.filter(({ time }) => elapsed(time) < CONFIRMED_FOR);

@@ -3,7 +3,8 @@
 import { keepConnected, stream } from "./api.js";
 import { elapsed } from "./contact.js";
 
-const NAME = `serfd ${new URL(".", location.href).pathname}`;
+// Tabs stay open during an upgrade, so the name must change whenever the messages between tabs do.
+const NAME = `serfd 2 ${new URL(".", location.href).pathname}`;
 const QUIET = 2000; // milliseconds without a byte after which a stream that lags behind counts as dead
 
 /** Pass every record to the store, first a snapshot of the members. Return a function to call if it lags behind. */
@@ -48,7 +49,7 @@ export function follow(store) {
   });
   document.addEventListener("visibilitychange", standOrResign);
   store.addEventListener("contact", standOrResign);
-  store.addEventListener("promoted", () => catchUp(true)); // a stream keeps the right with which it began
+  store.addEventListener("promoted", () => catchUp(true)); // a stream keeps the user with whom it began
   standOrResign();
   return catchUp;
 }

@@ -8,9 +8,9 @@ export function sentenceOf(kind, { name, source, payload, withheld }) {
   const message = name.startsWith("run") && messageIn(payload);
   const from = source ? ` from ${source}` : "";
   if (kind === "query" ? CHECK_QUERIES.includes(name) : REPORTS.includes(name) && (withheld || message?.id)) return "";
-  if (name === "run-stop" && message?.stop) return `stop of deploy ${message.stop} requested${from}`;
+  if (name === "run-stop" && typeof message?.stop === "string") return `stop of deploy ${message.stop} requested${from}`;
   const job = name === "run" && (messageIn(message?.request) ?? message)?.job;
-  if (job) return `job ${job} requested${from}`;
+  if (typeof job === "string") return `job ${job} requested${from}`;
   return `${kind === "query" ? "query" : "event"} ${name}${from}${payload ? `: ${payload}` : ""}`;
 }
 

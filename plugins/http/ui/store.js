@@ -47,7 +47,7 @@ export class Store extends EventTarget {
 
   setSession(session) {
     if (JSON.stringify(session) === JSON.stringify(this.session)) return;
-    const change = this.session ? RIGHTS.indexOf(session.right) - RIGHTS.indexOf(this.session.right) : 0;
+    const change = this.session ? standingOf(session) - standingOf(this.session) : 0;
     this.session = session;
     if (change) this.dispatchEvent(new Event(change > 0 ? "promoted" : "demoted"));
     this.dispatchEvent(new Event("session"));
@@ -232,6 +232,9 @@ export class Store extends EventTarget {
     this.dispatchEvent(new Event("change"));
   }
 }
+
+/** Rank a session. With the same right, a named user ranks above an anonymous one. */
+const standingOf = ({ user, right }) => 2 * RIGHTS.indexOf(right) + (user ? 1 : 0);
 
 /** Split an event's id: its `epoch` differs in each run of the plugin. */
 function parseId(id) {

@@ -140,6 +140,47 @@ def test_a_page_that_gets_no_stream_says_so(dashboard: Dashboard) -> None:
     expect(page.get_by_text("No problems")).to_have_count(0)
 
 
+def test_a_tab_of_the_last_release_does_not_keep_the_stream_from_a_new_one(
+    dashboard: Dashboard,
+) -> None:
+    hold_the_lock = 'navigator.locks.request("serfd /", () => new Promise(() => {}))'
+    expect_live(dashboard.open("members", setup=lambda new: new.add_init_script(hold_the_lock)))
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "notice"),
+    [
+        ("services?*", 429, "A proxy reports status 429"),
+        ("status", 200, "Something else has answered"),
+    ],
+)
+def test_the_json_of_a_proxy_confirms_nothing(
+    dashboard: Dashboard, path: str, status: int, notice: str
+) -> None:
+    page = dashboard.open("problems")
+    expect(page.locator("h1")).to_have_text("No problems")
+    page.route(f"**/v1/{path}", lambda route: route.fulfill(status=status, json={"message": "no"}))
+    with connect(dashboard.agent.rpc_addr) as client:
+        client.tags({"rack": "seven"})
+    expect(page.locator("body > .notice")).to_contain_text(notice, timeout=NOTICE_TIME)
+    expect(page.locator("h1")).to_have_text("Unknown what is down")
+
+
+def test_all_tabs_follow_a_session_that_has_the_right_of_anybody(dashboard: Dashboard) -> None:
+    page = dashboard.open("members")
+    expect_live(page)
+    with page.expect_request("**/v1/events?*since="):
+        log_in(page, "read")
+    with page.expect_event("load"):
+        dashboard.open("members").get_by_role("button", name="Log out").click()
+
+
+def test_an_odd_request_for_a_job_does_not_break_the_stream(dashboard: Dashboard) -> None:
+    with connect(dashboard.agent.rpc_addr) as client:
+        client.event("run", b'{"job": {"toString": 1}}')
+    expect_live(dashboard.open("events"))
+
+
 def test_a_hidden_tab_hands_the_stream_on(dashboard: Dashboard) -> None:
     first = dashboard.open("members")
     expect_live(first)
