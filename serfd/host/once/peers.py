@@ -7,7 +7,9 @@ its waiting events to its heirs.
 """
 
 from collections import Counter
-from collections.abc import Set
+from collections.abc import Callable, Set
+from math import inf
+from typing import NamedTuple
 
 SILENCES_MAX = 15
 """A silent member may be blocked by its hook. It is passed over after this many questions."""
@@ -17,8 +19,19 @@ its question at once."""
 BYSTANDERS_MIN = 64
 """A poll leaves out the members that lack the plugin only if there are more than this."""
 BYSTANDER_TIME = 60.0
-"""Seconds after which a poll asks such a member again. One that gets the plugin asks this node
-before its first call, so this matters only if it has taken this node for failed."""
+"""Seconds after which a poll asks such a member again."""
+
+
+class Lack(NamedTuple):
+    """A member's answer that it lacks the plugin or the option.
+
+    If it gets the plugin, it asks this node before its first call, unless it takes this node for
+    failed. So the answer holds only until one of the two refutes a failure or restarts.
+    """
+
+    asked_at: float
+    incarnations: tuple[int, int]
+    """This node's and the member's, when the question was sent."""
 
 
 class Peers:
@@ -27,10 +40,11 @@ class Peers:
     def __init__(self) -> None:
         self.known: set[str] = set()
         """The living members that have turned out to have the plugin with `once`."""
-        self._lacking_since: dict[str, float] = {}
-        """When each living member has last said that it lacks the plugin or the option."""
         self._declining: set[str] = set()
         """Those of them that were last heard to stop, or to lack the event that this node has."""
+        self._lacks: dict[str, Lack] = {}
+        self._last_question_at: dict[str, float] = {}
+        """When each living member has last asked this node."""
         self._silences_in_a_row: Counter[str] = Counter()
         self._may_be_cut_off = False
         """Whether a question has gone unanswered, and no member has answered one since."""
@@ -42,24 +56,30 @@ class Peers:
         )
         self.known &= living
         self._declining &= living
-        self._lacking_since = {
-            name: since for name, since in self._lacking_since.items() if name in living
+        self._lacks = {name: lack for name, lack in self._lacks.items() if name in living}
+        self._last_question_at = {
+            name: at for name, at in self._last_question_at.items() if name in living
         }
 
-    def bystanders(self, now: float) -> set[str]:
+    def bystanders(self, now: float, incarnations: Callable[[str], tuple[int, int]]) -> set[str]:
         """Return the members that a poll need not ask, because they have just lacked the plugin."""
         names = {
-            name for name, since in self._lacking_since.items() if now - since < BYSTANDER_TIME
+            name
+            for name, lack in self._lacks.items()
+            if now - lack.asked_at < BYSTANDER_TIME and lack.incarnations == incarnations(name)
         }
         return names if len(names) > BYSTANDERS_MIN else set()
 
-    def note_lacking(self, member: str, now: float) -> None:
+    def note_lacking(self, member: str, lack: Lack) -> None:
         """Note that a member has answered that it lacks the plugin or the option."""
-        self._lacking_since[member] = now
+        # The member's first question may have overtaken this answer.
+        if self._last_question_at.get(member, -inf) < lack.asked_at:
+            self._lacks[member] = lack
 
-    def note_asking(self, member: str) -> None:
+    def note_asking(self, member: str, now: float) -> None:
         """Note that a member has asked this node a question, and so has the plugin now."""
-        self._lacking_since.pop(member, None)
+        self._lacks.pop(member, None)
+        self._last_question_at[member] = now
 
     def heirs(self, living: Set[str]) -> set[str]:
         """Return the members that will probably handle the events that wait on this node."""
@@ -71,7 +91,7 @@ class Peers:
         self._may_be_cut_off = False
         if has_plugin:
             self.known.add(member)
-            self._lacking_since.pop(member, None)
+            self._lacks.pop(member, None)
         else:
             self.known.discard(member)
 
