@@ -9,6 +9,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
+from unittest import mock
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
@@ -19,6 +20,7 @@ from serfd.errors import CommandError, JoinFailed, NodeStopped
 from serfd.events import Trust, UserEvent
 from serfd.features import rpc_commands
 from serfd.features.overview.event_wait import EventWait
+from serfd.host.once.deliveries import OnceDeliveries
 from serfd.sim.cluster import Cluster
 from serfd.testing.plugin_files import PluginFiles
 from serfd.testing.virtual_child import as_built
@@ -53,9 +55,8 @@ class Joining(JoinOnce):
         fleet = self._fleet
         if others := [name for name in fleet.up if name != self._agent.name]:
             with suppress(JoinFailed):
-                await self._agent.join(
-                    [fleet.rng.choice(others)], replay=fleet.setup.joining == "replay"
-                )
+                replay = fleet.setup.joining == "replay" or self._agent.event_intake.replays_on_join
+                await self._agent.join([fleet.rng.choice(others)], replay=replay)
                 self._is_over = True
 
 
@@ -87,6 +88,7 @@ class Fleet(ExitStack):
         logger, handler = logging.getLogger("serfd.hooks"), Warnings(self.record)
         logger.addHandler(handler)
         self.callback(logger.removeHandler, handler)
+        self._observe_superseded()
         self.sim = Cluster(
             setup.size, seed, config=self._config("n1"), first=1, snapshots=setup.has_snapshots
         )
@@ -116,7 +118,7 @@ class Fleet(ExitStack):
             failure.raiseException()
 
     def send(self, member, name, *, coalesces):
-        event = Event(len(self.record.events), name, coalesces)
+        event = Event(len(self.record.events), name, coalesces, sender=member, sent_at=self.sim.now)
         self.record.events.append(event)
         self.sim.user_event(member, name, b"%d" % event.number, coalesce=coalesces)
         self.record.note(member, "SENDS", event)
@@ -167,7 +169,7 @@ class Fleet(ExitStack):
         def end():
             if self._daemons.get(member) is daemon:
                 self.sim.stop(member)
-                daemon.close()
+                self._close(member)
                 self._end(member, down_for)
 
         self.record.note(member, "LEAVES" if leaves else "STOPS")
@@ -278,12 +280,18 @@ class Fleet(ExitStack):
             life.mailbox = dict.fromkeys(life.earlier.stored(), life.began)
         self._observe(process := self.sim.processes[member], life)
         daemon = self._daemons[member] = VirtualDaemon(
-            self._machine(process), self._config(member), lambda it: Joining(it, self)
+            self._machine(process), self._config(member), self._joining
         )
         self._begin(run())
 
     def _machine(self, process):
         return VirtualMachine(self.sim, process)
+
+    def _joining(self, agent):
+        return Joining(agent, self)
+
+    def _close(self, member):
+        self._daemons[member].close()
 
     def _end(self, member, down_for=None):
         self.record.note(member, "has ended")
@@ -323,11 +331,22 @@ class Fleet(ExitStack):
         take, coalescer.take = coalescer.take, accept
         process.listeners.append(emitted)
 
+    def _observe_superseded(self):
+        def listed(deliveries):
+            event = self.record.events[int(deliveries.under_way.pending.payload)]
+            self.record.note_superseded(event, deliveries._plugin.agent.name)
+            list_superseded(deliveries)
+
+        list_superseded = OnceDeliveries._list_superseded
+        self.enter_context(mock.patch.object(OnceDeliveries, "_list_superseded", listed))
+
     def _read_statuses(self):
         self.sim.after(STATUS_INTERVAL, self._read_statuses)
         for member in self.serving:
             daemon, statuses = self._daemons[member], self._lives[member].statuses
             agent, (stats,) = daemon.agent, daemon.host.stats()
+            if agent.outages.has_met_peer:
+                self._lives[member].met_at = min(self._lives[member].met_at, self.sim.now)
             # A stall is measured in real time, and so depends on the machine.
             problems = [
                 it for it in agent.problems() if it.subject == PLUGIN and it.kind != "stall"
