@@ -8,10 +8,7 @@ a configuration.
 For a reload, systemd's unit runs `serfd --check`, and then sends SIGHUP. If the unit has
 credentials, `delegated_check.py` asks `check_server.py` to run the check as a child of the daemon,
 which alone sees them. `serfd/host/loading/plugin_folders.py` tells whether a plugin's folder has
-changed, apart from what `serfd/host/interpreter/own_writes.py` has seen the plugin write.
-`PluginHost` replaces the plugins, `Leftovers` reports the threads that
-`serfd/host/interpreter/origins.py` traces to the old ones, `LeftTimers` ends their timers that
-repeat, and `serfd/host/reload_report.py` describes the result.
+changed. `PluginHost` replaces the plugins, and `serfd/host/reload_report.py` describes the result.
 
 Words:
 

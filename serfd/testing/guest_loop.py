@@ -2,10 +2,12 @@
 
 It runs the asyncio code of plugins under test. Virtual time would race ahead of a real server, so
 that every timeout expires. Therefore the loop polls its sockets, and holds virtual time for a while
-as long as a task may be waiting for one.
+as long as a task may be waiting for one. While a hook may be waiting for a thread of the plugin's
+own, virtual time passes no faster than real time.
 """
 
 import asyncio
+import threading
 from collections import deque
 from collections.abc import Callable
 from time import monotonic
@@ -14,7 +16,9 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from serfd.host.interpreter.guest_loop import GuestLoop
+from serfd.host.interpreter.plugin_tasks import _StartedTask
 from serfd.net.timer import Timer
+from serfd.testing.thread_limit import SIMULATED_THREAD
 
 PATIENCE = 1.0
 """Real seconds for which virtual time stands still while a task may be waiting for a socket."""
@@ -33,6 +37,7 @@ class VirtualLoop(GuestLoop):
         self._from_threads: deque[Callable[[], None]] = deque()
         self._poll_timer = Timer(reactor, self._poll_sockets)
         self._patience_left = self._polled_at = 0.0
+        self._earlier_threads = set(threading.enumerate())
         super().__init__(reactor)
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
@@ -70,11 +75,38 @@ class VirtualLoop(GuestLoop):
         # The poll blocks only if there is nothing else to do.
         is_patient = bool(self._sockets.get_map()) and self._patience_left > 0
         is_patient = is_patient and any(map(_awaits_outside, asyncio.all_tasks(self)))
-        ready_sockets = self._sockets.select(0.005 if is_patient and not self._due else 0)
+        if self._due:
+            wait = 0.0
+        elif is_patient:
+            wait = 0.005
+        else:
+            wait = POLL_INTERVAL if self._hook_may_await_thread() else 0.0
+        ready_sockets = self._sockets.select(wait)
         if is_patient or self._sockets.get_map() or asyncio.all_tasks(self):
             self._poll_timer.set(0 if is_patient else POLL_INTERVAL)
         if ready_sockets:
             self._read_sockets()
+
+    def _hook_may_await_thread(self) -> bool:
+        waiting = [task for task in asyncio.all_tasks(self) if _awaits_outside(task)]
+        if not any(map(_is_hook, waiting)):
+            return False
+        if any(map(_awaits_concurrent_future, waiting)):
+            return True
+        new_threads = set(threading.enumerate()) - self._earlier_threads
+        return any(not thread.name.startswith(SIMULATED_THREAD) for thread in new_threads)
+
+
+def _is_hook(task: "asyncio.Task[Any]") -> bool:
+    """Whether serfd has started a task, and not the plugin."""
+    return getattr(task.get_coro(), "cr_code", None) is _StartedTask._run.__code__
+
+
+def _awaits_concurrent_future(task: Any) -> bool:
+    """Whether a task awaits a result of `asyncio.wrap_future`, whose thread may be an old one."""
+    callbacks = getattr(task._fut_waiter, "_callbacks", None) or ()
+    names = (getattr(function, "__qualname__", "") for function, _ in callbacks)
+    return any(name.startswith("_chain_future.") for name in names)
 
 
 def _awaits_outside(task: "asyncio.Task[Any]") -> bool:

@@ -13,6 +13,7 @@ from msgspec.structs import FieldInfo, fields
 
 from serfd.host.loading.finding import Places
 from serfd.package_files import bundled_plugins
+from serfd.testing.neighbour_imports import check_imports
 
 __all__ = ["PluginFiles"]
 
@@ -28,14 +29,21 @@ class PluginFiles:
         self._base = base
         self._stand_ins = stand_ins
         self._keys: list[str] = []
+        self._paths: dict[str, Path] = {}
+        """The file or folder for which each name has been used."""
         self.folders = [*plugin_dirs, str(stand_ins)]
         """The directories that the loader searches."""
 
     def find(self, plugin: str | PathLike[str] | type | ModuleType) -> str:
         """Return the plugin's name in the configuration and make it available to the loader.
 
-        Raises ValueError if there is no such file.
+        Raises ValueError if there is no such file, or if its name already stands for another one.
+        Raises ConfigError if only the test can import it.
         """
+        if isinstance(plugin, ModuleType) and not plugin.__package__:
+            file = getattr(plugin, "__file__", None)
+            if file is not None:
+                check_imports(Path(file))
         if isinstance(plugin, type | ModuleType):
             return self._write_stand_in(plugin)
         name_or_path = fspath(plugin)
@@ -44,6 +52,8 @@ class PluginFiles:
         path = (self._base / name_or_path).absolute()
         if not path.exists():
             raise ValueError(f"there is no file {path}")
+        check_imports(path)
+        self._refuse_namesake(path)
         if str(path.parent) not in self.folders:
             self.folders.append(str(path.parent))
         return path.stem
@@ -71,5 +81,31 @@ class PluginFiles:
         CLASSES[key] = plugin
         self._keys.append(key)
         source = f"from {__name__} import CLASSES\n\nPlugin = CLASSES[{key!r}]\n"
-        (self._stand_ins / f"{name}.py").write_text(source)
+        stand_in = self._stand_ins / f"{name}.py"
+        self._refuse_namesake(stand_in)
+        stand_in.write_text(source)
         return name
+
+    def _refuse_namesake(self, path: Path) -> None:
+        """Raise ValueError if the loader would find another plugin in place of this one.
+
+        That is also so if a stand-in would take the place of a file that the test has loaded.
+        """
+        other = self._paths.get(path.stem) or self._first_found(path)
+        if other.resolve() != path.resolve():
+            raise ValueError(
+                f"the name {path.stem!r} already stands for {other}, so it cannot stand for {path}: "
+                "rename one of them, or use another cluster"
+            )
+        self._paths[path.stem] = path
+
+    def _first_found(self, path: Path) -> Path:
+        """Return what the folders before that of `path` have under its name; else `path`."""
+        for folder in map(Path, self.folders):
+            if folder.resolve() == path.parent.resolve():
+                break
+            if (folder / f"{path.stem}.py").is_file():
+                return folder / f"{path.stem}.py"
+            if (folder / path.stem / "__init__.py").is_file():
+                return folder / path.stem
+        return path

@@ -10,6 +10,8 @@ from twisted.internet.interfaces import IProtocolFactory
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
+from serfd.address import unix_path
+from serfd.net.sockets import split_setting
 from serfd.effects import Address
 from serfd.errors import ConfigError
 from serfd.net.ports import OpenPort, Received
@@ -85,13 +87,16 @@ class VirtualOpener:
     def listen(
         self, key: str, where: str, factory: IProtocolFactory, *, mode: int, group: str
     ) -> OpenPort:
-        """Let clients connect at `where`. Raises ConfigError if another plugin does already."""
+        """Let clients connect at `where`. Raises ConfigError or ValueError, as a daemon does."""
+        if unix_path(where) is None:
+            split_setting(key, where, default_port=0)
         _check_free(key, where, self._factories)
         self._factories[where] = factory
         return _VirtualPort(where, lambda: self._factories.pop(where, None))
 
     def listen_udp(self, key: str, where: str, received: Received) -> OpenPort:
         """Receive datagrams at `where`."""
+        split_setting(key, where, default_port=0)
         _check_free(key, where, self._receivers)
         port = _VirtualPort(where, lambda: self._receivers.pop(where, None), received)
         self._receivers[where] = port

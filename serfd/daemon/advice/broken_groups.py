@@ -26,6 +26,9 @@ def broken_groups(config: Config, plugins: Sequence[LoadedPlugin]) -> Iterator[s
     resources = [resource for plugin in plugins for resource in _resources_of(plugin, config)]
     # A user's plugin may create resources that its settings do not show.
     knows_all = all(plugin.is_bundled or plugin.child is not None for plugin in plugins)
+    remedy = ""
+    if any(plugin.child is not None and not plugin.is_bundled for plugin in plugins):
+        remedy = "; if a plugin of yours has that resource, set own_process = false in its table"
     for follower in (resource for resource in resources if resource.follows):
         what = f"[plugins.{follower.plugin}] {follower.name} will never run"
         try:
@@ -35,14 +38,14 @@ def broken_groups(config: Config, plugins: Sequence[LoadedPlugin]) -> Iterator[s
                 leader = _followed_by(follower, resources)
             except NoLeaderError:
                 if knows_all:
-                    yield f"{what}: {error}"
+                    yield f"{what}: {error}{remedy}"
                 continue
             own_processes = sorted({follower.process, leader.process} - {""})
             if leader.process != follower.process:
                 tables = " and ".join(f"[plugins.{name}]" for name in own_processes)
                 yield (
                     f"{what}: it follows {leader.name}, which is in another process; "
-                    f"remove own_process from {tables}"
+                    f"set own_process = false in {tables}"
                 )
 
 

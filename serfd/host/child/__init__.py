@@ -1,8 +1,9 @@
-"""Plugins with `own_process`.
+"""Plugins in processes of their own, as all but the bundled ones are by default.
 
 The child runs the ordinary `PluginAgent` and `HookCaller` (`server`), on a proxy of the daemon's
 `Agent` (`bridge`) and a copy of its members (`replica`). The daemon keeps the mailbox, calls hooks
-through `caller`, and supervises the `process` with `supervisor`.
+through `caller`, and supervises the `process` with `supervisor`. The children that are loaded
+together are forks of one `template`.
 
 Terms:
 

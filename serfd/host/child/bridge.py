@@ -16,7 +16,7 @@ from types import CoroutineType
 from typing import Any
 from weakref import WeakValueDictionary
 
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
 from serfd.errors import ConfigError, InvalidTable, UnavailableError
@@ -29,8 +29,8 @@ HELD_MAX = 100_000
 _TELL, _ASK, _CALL, _GET, _SETTLE, _CANCEL, _RELEASE = range(7)
 """The kinds of messages. The child waits for the reply to `_CALL` and `_GET`. `_SETTLE` brings the
 result of a Deferred, `_CANCEL` cancels one, and `_RELEASE` gives back a lent object."""
-_VALUE, _RAISED, _METHOD, _PENDING, _FAILED = range(5)
-"""The kinds of replies; the last two stand for a Deferred."""
+_VALUE, _RAISED, _METHOD, _PENDING, _FAILED, _SUCCEEDED = range(6)
+"""The kinds of replies; the last three stand for a Deferred."""
 _ROOT = 1
 """The number of each end's root. Any other lent object has its `id` as its number."""
 
@@ -65,6 +65,8 @@ class Bridge:
         self._work_awaited_there: dict[int, Deferred[Any]] = {}
         self._ends_of_subscriptions: dict[object, Callable[[], object]] = {}
         self._why_closed = ""
+        self._posted = 0
+        """The number of messages that this end has sent unasked."""
         self.other: Any = self._resolve(_ROOT)
         """The root of the other end."""
 
@@ -128,6 +130,7 @@ class Bridge:
 
     def _post(self, message: list[Any]) -> None:
         if not self._why_closed:
+            self._posted += 1
             self._send(self.codec.pack(message))
             self._release()
 
@@ -159,6 +162,8 @@ class Bridge:
             return partial(self.call, target, name)
         if outcome == _PENDING:
             return self._expect(call_id)
+        if outcome == _SUCCEEDED:
+            return succeed(value)
         return fail(value) if outcome == _FAILED else value
 
     # Calls from the other end.
@@ -175,13 +180,15 @@ class Bridge:
         found = getattr(self._lent[target][0], name)
         if kind == _GET:
             return (_METHOD, None) if callable(found) else (_VALUE, found)
+        posted_before = self._posted
         result = found(*args, **kwargs)
         if result is None:
             return _VALUE, None
         if isinstance(result, CoroutineType):
             result = Deferred.fromCoroutine(result)
         if isinstance(result, Deferred) and kind != _TELL:
-            return self._follow(call_id, result)
+            may_overtake = kind == _CALL and self._posted == posted_before
+            return self._follow(call_id, result, may_overtake=may_overtake)
         # A `Retraction` withdraws a report, such as a problem. A call that takes an object of the
         # other end, such as a listener, and returns a function is taken for a subscription, which
         # that function ends. `close` must call both kinds, unless the other end has done so through
@@ -195,22 +202,25 @@ class Bridge:
             return _VALUE, lambda: self._ends_of_subscriptions.pop(key, lambda: None)()
         return _VALUE, list(result) if isinstance(result, Iterator) else result
 
-    def _follow(self, call_id: int, work: "Deferred[Any]") -> tuple[int, object]:
+    def _follow(self, call_id: int, work: "Deferred[Any]", *, may_overtake: bool) -> tuple[int, object]:
         """Return the first reply for a Deferred, and send its result when it fires.
 
-        A failure that is there already is that reply. Any other result follows as `_SETTLE`, and so
-        arrives after all that the call has told the other end's listeners.
+        A failure that is there already is that reply, and with `may_overtake` a value too. Any
+        other result follows as `_SETTLE`, and so arrives after all that the call has told the other
+        end's listeners.
         """
 
         def ended(result: object) -> None:
             if self._work_awaited_there.pop(call_id, None) is None:
                 return
-            if not isinstance(result, Failure):
-                self._post([_SETTLE, call_id, _VALUE, result])
-            elif reply:
+            if isinstance(result, Failure) and reply:
                 reply[:] = [(_FAILED, result.value)]
-            else:
+            elif isinstance(result, Failure):
                 self._post([_SETTLE, call_id, _RAISED, result.value])
+            elif reply and may_overtake:
+                reply[:] = [(_SUCCEEDED, result)]
+            else:
+                self._post([_SETTLE, call_id, _VALUE, result])
 
         def report_unencodable(failure: Failure) -> None:
             self._post([_SETTLE, call_id, _RAISED, failure.value])

@@ -12,7 +12,6 @@ import select
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from threading import get_ident
@@ -21,9 +20,9 @@ from typing import Any, Protocol
 from twisted.python.failure import Failure
 
 from serfd.host.child.bridge import Bridge
+from serfd.host.child.template import Template, start_fresh
 from serfd.host.child.values import MESSAGE_MAX
 from serfd.subprocesses.own_files import keep_from_forks
-from serfd.subprocesses.process import inherited_environment
 
 STACK_SIGNAL = signal.SIGRTMIN
 """Makes the child write its Python stack and end, even while C code holds the interpreter."""
@@ -31,10 +30,6 @@ STACK_TIME = 0.5
 """Seconds from that signal to SIGKILL."""
 _READ_SIZE = 8192
 """Bytes that the daemon reads in one iteration, so that a flood of calls cannot hold up gossip."""
-_START = (
-    "import os, sys; sys.path[:] = os.environ.pop('SERFD_PATH').split(os.pathsep); "
-    "from serfd.net.lazy_imports import run_lean; run_lean('serfd.host.child.main')"
-)
 
 Ended = Callable[[str, str], None]
 """Gets how a process has ended, and its Python stack if that is known."""
@@ -61,8 +56,8 @@ Spawn = Callable[[str, object, Ended], Process]
 class ChildProcess:
     """Starts one child and carries its messages. A running reactor never waits for those."""
 
-    def __init__(self, reactor: Any, name: str, root: object, ended: Ended) -> None:
-        """Start the process, which can use `root`. Raises OSError."""
+    def __init__(self, reactor: Any, name: str, root: object, ended: Ended, template: Template | None = None) -> None:
+        """Start or fork the process, which can use `root`. Raises OSError."""
         self._reactor = reactor
         self._ended: Ended | None = ended
         self._why_killed = ""
@@ -76,16 +71,8 @@ class ChildProcess:
             for descriptor in (self._stack_pipe, *(end.fileno() for pair in pairs for end in pair)):
                 keep_from_forks(descriptor)
             passed = [*(theirs.enter_context(pair[1]).fileno() for pair in pairs), lifeline]
-            flags = ["-I"] if sys.flags.isolated else []
-            if sys.flags.utf8_mode:
-                flags.append("-Xutf8")
-            self._process = subprocess.Popen(
-                [sys.executable, *flags, "-uc", _START, "plugin", name, ",".join(map(str, passed))],
-                env=inherited_environment() | {"SERFD_PATH": os.pathsep.join(sys.path)},
-                stdin=subprocess.DEVNULL,
-                pass_fds=passed,
-                start_new_session=True,
-            )
+            forked = None if template is None else template.fork(name, passed)
+            self._process = forked or start_fresh("plugin", name, passed)
             self.pid = self._process.pid
             # When the daemon's end closes, even by kill -9, the kernel kills the child's group.
             fcntl.fcntl(lifeline, fcntl.F_SETOWN, -self.pid)

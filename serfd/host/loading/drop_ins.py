@@ -127,15 +127,9 @@ def files_without_table(config: Config, config_paths: Sequence[str]) -> Iterator
         for file in plugins_in(Path(text)):
             what = f"the plugin {file} in {text} does not run"
             if text not in config.plugin_dirs:
-                yield f"{what}: {how_to_enable(text, config)}"
+                yield f'{what}: set drop_in_dir = "{text}"'
             elif file not in used:
                 yield f"{what}: add [plugins.{file}], or make that directory the drop_in_dir"
-
-
-def how_to_enable(folder: str, config: Config) -> str:
-    """Return the advice that makes a directory's plugins run where they cannot block the daemon."""
-    apart = "" if config.own_process else "set own_process = true, and "
-    return f'{apart}set drop_in_dir = "{folder}"'
 
 
 def plugins_in(folder: Path) -> list[str]:

@@ -42,11 +42,6 @@ class Groups(Generic[R]):
         """The resources whose plugins run."""
         self.stopping: list[R] = []
         """The resources that their plugins have closed, and that still run."""
-        self.given_up: set[tuple[str, str]] = set()
-        """By plugin and name, what this node has given up and not started since. Like `comparing`,
-        it outlasts a reload, which replaces the resource."""
-        self.comparing: set[tuple[str, str]] = set()
-        """The resources whose scores were still being compared when this node last held them."""
         self._queued_steps: dict[Callable[[], None], None] = {}
         """The steps that wait for their turn, oldest first; an ordered set."""
         self._is_stepping = False
@@ -107,7 +102,7 @@ class Groups(Generic[R]):
         other_names = [resource.name for resource in self.resources if resource is not follower]
         if similar_name := nearest(follower.follows, other_names):
             return f"; did you mean {similar_name!r}?"
-        return ", or its plugin has its own process"
+        return ", or not in this process"
 
 
 def _spellings(resource: _Named) -> list[str]:

@@ -3,9 +3,15 @@
 Say n1 is drained, but still holds because no other member can take over. A reload replaces its
 lease. The new lease inherits the old one's place, so n1 takes the resource again. Otherwise the
 drain would keep n1 from taking it, and the resource would run nowhere.
+
+A plugin's own process ends with the reload, so this object lives in the daemon.
 """
 
-from typing import NamedTuple
+from typing import Literal, NamedTuple
+
+Mark = Literal["given up", "comparing"]
+"""This node has given a resource up and not started it since; or its scores were still being
+compared when this node last held it."""
 
 
 class Inheritance(NamedTuple):
@@ -22,6 +28,7 @@ class Inheritances:
 
     def __init__(self) -> None:
         self._left: dict[tuple[str, str], Inheritance] = {}
+        self._marks: set[tuple[Mark, str, str]] = set()
 
     def leave(self, plugin: str, key: str, inheritance: Inheritance, *, now: float) -> None:
         """Remember that a plugin lets go of a resource."""
@@ -32,3 +39,14 @@ class Inheritances:
         """Return what a new lease inherits, and forget it."""
         left = self._left.pop((plugin, key), None)
         return left if left is not None and left.until > now else None
+
+    def mark(self, mark: Mark, plugin: str, key: str, *, is_set: bool) -> None:
+        """Set or clear a mark, which lasts until then."""
+        if is_set:
+            self._marks.add((mark, plugin, key))
+        else:
+            self._marks.discard((mark, plugin, key))
+
+    def is_marked(self, mark: Mark, plugin: str, key: str) -> bool:
+        """Whether a resource has a mark."""
+        return (mark, plugin, key) in self._marks
