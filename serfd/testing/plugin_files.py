@@ -94,7 +94,7 @@ class PluginFiles:
         other = self._paths.get(path.stem) or self._first_found(path)
         if other.resolve() != path.resolve():
             raise ValueError(
-                f"the name {path.stem!r} already stands for {other}, so it cannot stand for {path}: "
+                f"the name {path.stem!r} already stands for {other}, and not for {path}: "
                 "rename one of them, or use another cluster"
             )
         self._paths[path.stem] = path

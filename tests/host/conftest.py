@@ -23,6 +23,7 @@ from serfd.events import (
 )
 from serfd.host import loader
 from serfd.host.host import PluginHost
+from serfd.host.interpreter.guest_loop import GuestLoop
 from serfd.host.loader import LoadedPlugin, load
 from serfd.sim.cluster import Cluster
 from serfd.testing.virtual_child import VirtualChild
@@ -138,6 +139,7 @@ class Plugins:
             plugins={**{name: {} for name in names}, **tables, **more_tables},
             event_handlers=list(handlers),
             state_dir=self.state_dir,
+            own_process=False,  # `both_modes` adds the other mode
         )
         return load(config, self._agent, held=held, bundled=self.bundled, spawn=self._spawn)
 
@@ -201,7 +203,8 @@ def clock() -> Clock:
 def plugins(tmp_path: Path, agent: ObservedAgent, request) -> Plugins:
     def spawn(name, root, ended):
         local = {each: getattr(agent, each) for each in ("seen", "gate", "gates", "block")}
-        return VirtualChild(request.getfixturevalue("host").runtime, local, root, ended)
+        runtime = request.getfixturevalue("host").runtime
+        return VirtualChild(runtime._replace(loop=GuestLoop(runtime.clock)), local, root, ended)
 
     return Plugins(tmp_path, agent, spawn)
 

@@ -40,13 +40,13 @@ class Inheritances:
         left = self._left.pop((plugin, key), None)
         return left if left is not None and left.until > now else None
 
-    def mark(self, mark: Mark, plugin: str, key: str, *, is_set: bool) -> None:
+    def mark(self, plugin: str, key: str, mark: Mark, *, is_set: bool) -> None:
         """Set or clear a mark, which lasts until then."""
         if is_set:
             self._marks.add((mark, plugin, key))
         else:
             self._marks.discard((mark, plugin, key))
 
-    def is_marked(self, mark: Mark, plugin: str, key: str) -> bool:
+    def is_marked(self, plugin: str, key: str, mark: Mark) -> bool:
         """Whether a resource has a mark."""
         return (mark, plugin, key) in self._marks
