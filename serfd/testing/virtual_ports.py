@@ -11,10 +11,10 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
 from serfd.address import unix_path
-from serfd.net.sockets import split_setting
 from serfd.effects import Address
 from serfd.errors import ConfigError
 from serfd.net.ports import OpenPort, Received
+from serfd.net.sockets import split_setting
 
 CLIENT = "127.0.0.1"
 """The default address of clients."""

@@ -10,13 +10,10 @@ pytestmark = pytest.mark.slow
 
 
 def stall(daemon):
-    daemon.host._runners["part"]._caller.blocked(START, 0.12, "", was_interrupted=False)
-
-
-def starve(daemon):
-    watchdog = daemon.host.watchdog
-    watchdog._seconds = daemon.reactor.seconds
-    watchdog._starved_at.extend([daemon.reactor.seconds()] * 3)
+    caller = daemon.host._runners["part"]._caller
+    caller._seconds = iter([0.0, 0.12]).__next__
+    caller._run_timed(START, lambda: None)
+    caller._seconds = None
 
 
 def accuse(daemon):
@@ -24,10 +21,10 @@ def accuse(daemon):
         daemon.agent.problem_list.symptoms.accused("n1", "suspected")
 
 
-@pytest.mark.parametrize("happen", [stall, starve, accuse])
+@pytest.mark.parametrize("happen", [stall, accuse])
 def test_it_is_due_only_when_it_has_recurred_for_a_minute(serf_cluster, happen):
     cluster = serf_cluster(2)
-    listener, _ = cluster.load(Listener), cluster.load(Part, on="n2")
+    listener, _ = cluster.load(Listener), cluster.load(Part, on="n2", own_process=False)
     daemon = cluster._hosts["n2"].daemon
     for pause in (10, 2 * PASSING_TIME):
         happen(daemon)

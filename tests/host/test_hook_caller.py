@@ -178,25 +178,3 @@ def test_an_invalid_answer_is_an_error_of_the_plugin(
     assert record.getMessage() == "plugin bad: query('load' of 'n2') failed"
     assert said in caplog.text
     assert stats(host, "bad").errors == 1
-
-
-@pytest.mark.parametrize("both_modes", [False], indirect=True)
-def test_a_hook_that_does_not_return_is_logged_while_it_holds_up_the_daemon(
-    agent, clock, host, plugins, caplog, monkeypatch
-):
-    plugins.write(
-        "a",
-        """
-        @hookimpl
-        def user_event(self, event):
-            while "holds up the daemon" not in self.agent.log.text: self.agent.time = 0.3
-        """,
-    )
-    monkeypatch.setattr(host.watchdog, "_stuck_after", 0.2)
-    agent.log = caplog
-    start(host, plugins, "a")
-    agent.user_event_happens("e")
-    turns(clock)
-    assert "plugin a: user_event('e') holds up the daemon, for 0 s so far; it is here:" in (
-        caplog.text
-    )

@@ -4,6 +4,7 @@ import socket
 import time
 from contextlib import suppress
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.epollreactor import EPollReactor
@@ -118,18 +119,15 @@ def test_a_closed_transport_is_not_written_to(reactor, connected):
 
 
 def test_an_error_in_an_iteration_does_not_end_the_main_loop(reactor, monkeypatch):
-    class Listener:
-        def iteration_began(self):
-            pass
-
-        def iteration_ended(self, *, will_wait):
-            reactor.callLater(0, reactor.crash)
-            if not errors:
-                raise ValueError
+    def poll(delay, events):
+        reactor.callLater(0, reactor.crash)
+        if not errors:
+            raise ValueError
+        return []
 
     errors = []
     monkeypatch.setattr("twisted.python.log.err", lambda _, why: errors.append(why))
-    reactor.report_iterations(Listener())
+    monkeypatch.setattr(reactor, "_poller", Mock(wraps=reactor._poller, poll=poll))
     reactor.run(installSignalHandlers=False)
     assert errors == ["Unexpected error in main loop"]
 

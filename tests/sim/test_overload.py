@@ -208,19 +208,6 @@ def test_a_node_holds_back_after_two_late_timers_for_a_limited_time(stalls, held
     assert one.node.memberlist.lag.stretch(0) == pytest.approx(held)
 
 
-@pytest.mark.parametrize(
-    ("blocked", "is_late"),
-    [([0.5, 0.5], False), ([0.375, 0.375], False), ([0.25, 0.25], True), ([60, 0, 0], True)],
-)
-def test_only_the_part_of_a_delay_that_no_plugin_has_caused_counts(blocked, is_late):
-    one = OneNode("n2")
-    for seconds in blocked:
-        if seconds:
-            one.node.plugins_blocked(seconds)
-        stall(one, 0.5)
-    assert one.node.memberlist.lag.is_late == is_late
-
-
 def test_the_delays_of_late_timers_add_up():
     assert late_node("n2").node.memberlist.lag.stretch(0) == 4 * (0.25 + 0.25)
 

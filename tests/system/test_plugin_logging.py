@@ -32,10 +32,9 @@ def start():
 """
 
 
-@pytest.mark.parametrize("own_process", [False, True])
-def test_basic_config_shows_the_plugins_messages_and_no_librarys(agents, tmp_path, own_process):
+def test_basic_config_shows_the_plugins_messages_and_no_librarys(agents, tmp_path):
     (tmp_path / "talk.py").write_text(f"FOLDER = {str(tmp_path)!r}{PLUGIN}")
-    plugins = {"talk": {"own_process": own_process}}
+    plugins = {"talk": {}}
     config = {"log_level": "DEBUG", "plugin_dirs": [str(tmp_path)], "plugins": plugins}
     agent = agents.start("serfd", "n1", config=config)
     agent.wait_for_log("by the module")
@@ -49,6 +48,7 @@ def test_basic_config_shows_the_plugins_messages_and_no_librarys(agents, tmp_pat
     assert [re.sub(r"^\d+ MainThread ", "", line) for line in lines] == [
         "start by the root",
         "start by a name",
+        "call hidden URL",  # the plugin's own handler gets what it would in any program
         "call by a library",
         "start by the module",
     ]
@@ -66,6 +66,22 @@ def test_a_level_that_logging_does_not_know_is_ignored_with_a_warning(agents, tm
     agent = agents.start("serfd", "n1", config=config)
     agent.wait_for_log("has started")
     assert f"basicConfig ignores level={level}" in agent.log()
+
+
+def test_warnings_and_the_errors_of_threads_are_in_the_plugins_log(agents, tmp_path):
+    (tmp_path / "talk.py").write_text("""
+import threading
+from serfd.hooks import hookimpl
+async def save(): pass
+@hookimpl
+def start():
+    save()
+    threading.Thread(target=lambda: 1 / 0, name="worker").start()
+""")
+    config = {"plugin_dirs": [str(tmp_path)], "plugins": {"talk": {}}}
+    agent = agents.start("serfd", "n1", config=config)
+    agent.wait_for_log("plugins.talk: Exception in thread worker")
+    assert re.search(r"plugins.talk: \S+talk.py:7: RuntimeWarning: coroutine 'save'", agent.log())
 
 
 def test_print_in_a_plugins_own_process_does_not_raise_without_a_reader(agents, tmp_path):

@@ -1,9 +1,7 @@
 """The daemon of a simulated node: its clock, its commands, threads and programs."""
 
-import subprocess
 import sys
-from collections.abc import Callable, Sequence
-from time import monotonic
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -206,23 +204,6 @@ def test_after_the_end_nothing_is_called_and_waiting_commands_fail(
 def test_a_thread_has_finished_when_in_thread_returns(daemon: VirtualDaemon) -> None:
     assert result_of(daemon.agent.in_thread(int, "7")) == 7
     assert isinstance(result_of(daemon.agent.in_thread(int, "x")), ValueError)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "wait",
-    [
-        lambda daemon: daemon.agent.in_thread(subprocess.run, ["sleep", "0.2"], check=True),
-        lambda daemon: run(daemon, ["sleep", "0.2"]),
-    ],
-    ids=["thread", "program"],
-)
-def test_time_in_a_thread_or_program_does_not_count_as_blocking(
-    daemon: VirtualDaemon, wait: Callable[[VirtualDaemon], "Deferred[Any]"]
-) -> None:
-    away = monotonic() - daemon.machine.own_seconds()
-    result_of(wait(daemon))
-    assert monotonic() - daemon.machine.own_seconds() - away >= 0.2
 
 
 def run(

@@ -202,7 +202,9 @@ class Bridge:
             return _VALUE, lambda: self._ends_of_subscriptions.pop(key, lambda: None)()
         return _VALUE, list(result) if isinstance(result, Iterator) else result
 
-    def _follow(self, call_id: int, work: "Deferred[Any]", *, may_overtake: bool) -> tuple[int, object]:
+    def _follow(
+        self, call_id: int, work: "Deferred[Any]", *, may_overtake: bool
+    ) -> tuple[int, object]:
         """Return the first reply for a Deferred, and send its result when it fires.
 
         A failure that is there already is that reply, and with `may_overtake` a value too. Any

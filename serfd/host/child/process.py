@@ -56,7 +56,9 @@ Spawn = Callable[[str, object, Ended], Process]
 class ChildProcess:
     """Starts one child and carries its messages. A running reactor never waits for those."""
 
-    def __init__(self, reactor: Any, name: str, root: object, ended: Ended, template: Template | None = None) -> None:
+    def __init__(
+        self, reactor: Any, name: str, root: object, ended: Ended, template: Template | None = None
+    ) -> None:
         """Start or fork the process, which can use `root`. Raises OSError."""
         self._reactor = reactor
         self._ended: Ended | None = ended

@@ -16,9 +16,9 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 
+from serfd.subprocesses.command_line import write_command_line
 from serfd.subprocesses.own_files import keep_from_forks
 from serfd.subprocesses.process import inherited_environment
-from serfd.subprocesses.command_line import write_command_line
 
 START_TIME = 30.0
 FORK_TIME = 10.0

@@ -142,7 +142,7 @@ def test_the_table_overrides_the_default_unless_the_key_is_the_plugins(
     [
         ({"own_process": "yes"}, "expected true or false"),
         ({"own_proces": True}, "did you mean 'own_process'"),
-        ({"memory_limit": "1GB"}, "needs own_process"),
+        ({"own_process": False, "memory_limit": "1GB"}, "needs own_process"),
         ({"own_process": True, "memory_limit": 200}, "like '200MB'"),
     ],
 )

@@ -45,7 +45,7 @@ def start(agents, tmp_path):
     def start(more="", others=(), **table):
         (tmp_path / "unruly.py").write_text(UNRULY + more)
         plugins = {"unruly": table, **dict(others)}
-        config = {"own_process": True, "plugin_dirs": [str(tmp_path)], "plugins": plugins}
+        config = {"plugin_dirs": [str(tmp_path)], "plugins": plugins}
         agent = agents.start("serfd", "n1", config=config)
         until("it runs", lambda: stats(agent)["State"] == "running")
         return agent
@@ -75,18 +75,45 @@ def has_ended(pid):
         ("grow", {"memory_limit": "80MB"}, "memory_limit"),
     ],
 )
-def test_a_child_is_replaced_and_gets_its_events_in_order(start, fault, table, why):
+def test_a_child_is_replaced_and_gets_the_next_event(start, fault, table, why):
     agent = start(**table)
     first, files = stats(agent)["Pid"], len(os.listdir(f"/proc/{agent.pid}/fd"))
     send_events(agent, fault, "after")
     agent.wait_for_log("handled after")
     log, now = agent.log(), stats(agent)
-    assert log.index(f" in {fault}\n") < log.index(f"handled {fault}") < log.index("handled after")
+    assert log.index(f" in {fault}\n") < log.index("handled after")
+    assert f"handled {fault}" not in log, "a hook that was cut off does not start again"
+    assert now["Timeouts"] == ("blocked" in why)
     assert why in now["LastError"]
     assert f"user_event('{fault}')" in now["LastError"]
-    assert (now["Restarts"], now["Lost"], now["Stalls"]) == (1, 0, 0)
+    assert (now["Restarts"], now["Lost"], now["Stalls"]) == (1, 1, 0)
     assert not Path(f"/proc/{first}").exists()
     until("no file leaks", lambda: len(os.listdir(f"/proc/{agent.pid}/fd")) <= files)
+
+
+@pytest.mark.long
+def test_an_event_waits_for_the_next_process_if_a_timer_has_blocked_the_last(start, tmp_path):
+    blocks = """
+def block():
+    if not os.path.exists("blocking"):
+        open("blocking", "w").close()
+        sleep()
+@hookimpl
+def start(agent): agent.later(0.1, block)
+"""
+    agent = start(blocks, hook_timeout="3s")
+    until("it blocks", (tmp_path / "blocking").exists)
+    send_events(agent, "meanwhile")
+    agent.wait_for_log("handled meanwhile")
+    assert (stats(agent)["Restarts"], stats(agent)["Lost"]) == (1, 0)
+
+
+def test_the_daemon_answers_while_a_hook_blocks(start, tmp_path):
+    agent = start()
+    send_events(agent, "sleep")
+    until("it blocks", (tmp_path / "tried").exists)
+    assert (stats(agent)["State"], stats(agent)["Restarts"]) == ("running", 0)
+    agent.kill()
 
 
 def test_a_spinning_child_and_its_children_end_when_the_daemon_is_killed(start, tmp_path):

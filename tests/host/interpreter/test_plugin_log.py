@@ -2,7 +2,6 @@
 
 import logging
 import textwrap
-import warnings
 
 import pytest
 
@@ -51,21 +50,8 @@ def test_every_logger_has_a_parent_for_code_that_lists_them(run):
     assert all(each.parent for each in known if isinstance(each, logging.Logger))
 
 
-def test_a_coroutine_that_is_never_awaited_is_logged_with_its_line(run):
-    with warnings.catch_warnings(record=True):
-        warnings.simplefilter("always")
-        log = run("save()").log
-    assert "WARNING serfd.plugins.notes: " in log
-    assert "notes.py:8: RuntimeWarning: coroutine 'save' was never awaited" in log
-
-
 def test_a_sleep_that_is_never_awaited_is_logged_once(run):
     assert run("agent.sleep(1)\nagent.sleep(2)").log.count("agent.sleep() was never awaited") == 1
-
-
-def test_a_command_that_fails_unawaited_is_logged(run):
-    cluster = run("agent.update_tags({'long': 'x' * 600})")
-    assert "ERROR serfd.plugins.notes: agent.update_tags() has failed, and nothing" in cluster.log
 
 
 def test_what_is_awaited_in_any_way_is_not_logged(run):
@@ -102,35 +88,3 @@ def test_logging_config_disables_only_the_loggers_of_libraries(run, monkeypatch,
     assert "by the agent" in cluster.log
     assert not any(logging.getLogger(f"serfd{name}").disabled for name in ("", ".agent", ".late"))
     assert library.disabled
-
-
-FAILING_LOOP = """
-from twisted.internet.task import LoopingCall
-global ended
-def poll(): raise ConnectionError("the peer is away")
-loop = LoopingCall(poll)
-loop.clock = agent.reactor
-"""
-LOOP_HAS_FAILED = "ERROR serfd.plugins.notes: a LoopingCall has failed and will not run again"
-
-
-@pytest.mark.parametrize(
-    "start", ["ended = loop.start(1)", "ended = loop.start(1, now=False)", "loop.start(1)"]
-)
-def test_the_error_that_ends_a_looping_call_is_logged_once(run, start):
-    assert run(FAILING_LOOP + start).log.count(LOOP_HAS_FAILED) == 1
-
-
-@pytest.mark.parametrize(
-    "start",
-    [
-        "loop.start(1).addErrback(lambda failure: log.info('handled'))",
-        "try: await loop.start(1, now=False)\nexcept ConnectionError: log.info('handled')",
-        "loop.start(1, now=False).addCallback(lambda _: log.info('handled'))\nloop.stop()",
-    ],
-    ids=["errback", "await", "stop"],
-)
-def test_a_looping_call_whose_end_the_plugin_handles_is_not_logged(run, start):
-    log = run(FAILING_LOOP + start).log
-    assert "handled" in log
-    assert "LoopingCall" not in log

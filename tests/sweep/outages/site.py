@@ -474,10 +474,6 @@ class SiteMachine(VirtualMachine):
         if host.engine is not None:
             host.engine.attach(self.reactor)
 
-    def own_seconds(self):
-        """The load of the real machine must not change a run."""
-        return 0.0
-
     def run_program(self, argv, **_):
         return self._host.run(self.cluster, argv[0])
 

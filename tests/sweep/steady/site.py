@@ -106,10 +106,6 @@ class _Machine(VirtualMachine):
         self._site = site
         self.threads = _NoThreads()
 
-    def own_seconds(self):
-        """The load of the real machine must not change a run."""
-        return 0.0
-
     def run_program(self, argv, pid_file="", **_):
         return self._site.run(self.process, argv, pid_file)
 
