@@ -21,8 +21,7 @@ EDITS = r"s/10\.0\.0\./10.9.0./; s/host3/three/; s/nginx:/shop:/; s,\(http:\|GET
 """What the reader changes in the lines that are marked."""
 ADDRESS = "10.9.0.100"
 DEPLOY_LIMIT = 300.0
-_OVERLOADED = "keeps serfd off the CPU"
-_LASTING_WARNINGS = f"{_OVERLOADED}|keeps failing and coming back"
+_LASTING_WARNINGS = "keeps failing and coming back"
 
 LOAD = "/usr/bin/python3 /srv/http_load.py"
 _FOR_25_SECONDS = (
@@ -180,8 +179,7 @@ class Site:
     def alert_summaries(self) -> set[str]:
         """Return the summaries of the alerts that fire, except those about a lack of CPU."""
         found = json.loads(self.hosts[2].run("curl -fsS http://127.0.0.1:9093/api/v2/alerts"))
-        summaries = {each["annotations"]["summary"] for each in found}
-        return {each for each in summaries if _OVERLOADED not in each}
+        return {each["annotations"]["summary"] for each in found}
 
     def under_load(self, client: Machine, rate: int) -> Requests:
         """Send requests to the site's address; afterwards the result lists all that have begun."""

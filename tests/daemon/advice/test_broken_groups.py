@@ -13,8 +13,8 @@ pytestmark = pytest.mark.daemon
     [
         ("db", "", ""),
         ("db", "own_process = true", ""),
-        ("db", "plugins.vip.own_process = true", "remove own_process from [plugins.vip]"),
-        ("db", "plugins.owner.own_process = true", "remove own_process from [plugins.owner]"),
+        ("db", "plugins.vip.own_process = true", "own_process = false in [plugins.vip]"),
+        ("db", "plugins.owner.own_process = true", "own_process = false in [plugins.owner]"),
         ("dbb", "", "did you mean 'db'?"),
         ("db", "plugins.owner.things.db.follows = '192.0.2.1'", "which is a circle"),
     ],

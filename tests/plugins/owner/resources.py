@@ -37,8 +37,8 @@ class Programs:
 
         self.plugin = Plugin
 
-    def load(self, plugin, things, on=NODES):
-        self.cluster.load(self.plugin, plugin, on=on, things=things)
+    def load(self, plugin, things, on=NODES, *, own_process=False):
+        self.cluster.load(self.plugin, plugin, on=on, things=things, own_process=own_process)
 
     def story(self):
         """Return what has ended since the last call."""
