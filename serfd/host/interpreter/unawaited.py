@@ -9,7 +9,7 @@ from functools import wraps
 from typing import Any, TypeVar
 from weakref import ref
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
@@ -34,7 +34,14 @@ def reports_unawaited_failures(kind: C) -> C:
 def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred[Any]"]:
     @wraps(method)
     def call(agent: Any, /, *args: object, **kwargs: object) -> "Deferred[Any]":
-        result = method(agent, *args, **kwargs)
+        return watch(agent, method(agent, *args, **kwargs))
+
+    def watch(agent: Any, result: "Deferred[Any]") -> "Deferred[Any]":
+        failure = getattr(result, "result", None)
+        if isinstance(failure, Failure) and not result.paused:
+            # Its traceback keeps the frames that hold this Deferred, so it would never be freed.
+            _ = result.addErrback(lambda _: None)
+            result = fail(failure)
         return result.addErrback(failed, agent, ref(result))
 
     def failed(failure: Failure, agent: Any, result: "ref[Deferred[Any]]") -> Failure:
