@@ -293,7 +293,7 @@ def _daemon(
     with tempfile.TemporaryDirectory() as folder:
         files = {name: Path(folder, f"{name}.txt") for name in sources}
         config = Path(folder, "serfd.toml")
-        lines = [f'plugin_dirs = ["{folder}"]', *(["own_process = true"] if own_process else [])]
+        lines = [f'plugin_dirs = ["{folder}"]', f"own_process = {str(own_process).lower()}"]
         for name, source in sources.items():
             Path(folder, f"{name}.py").write_text(source)
             lines.append(f"[plugins.{name}]")

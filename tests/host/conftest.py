@@ -211,14 +211,14 @@ def plugins(tmp_path: Path, agent: ObservedAgent, request) -> Plugins:
 
 @pytest.fixture(params=[False, True], ids=["daemon", "child"])
 def both_modes(request, monkeypatch):
-    """Run a test a second time, with each plugin in a simulated process of its own."""
+    """Run a test with each plugin in the daemon, and in a simulated process of its own."""
     tables = loader._tables
 
-    def with_own_process(config):
-        return {name: {"own_process": True, **table} for name, table in tables(config).items()}
+    def with_mode(config):
+        mode = {"own_process": request.param}
+        return {name: mode | table for name, table in tables(config).items()}
 
-    if request.param:
-        monkeypatch.setattr(loader, "_tables", with_own_process)
+    monkeypatch.setattr(loader, "_tables", with_mode)
     return request.param
 
 

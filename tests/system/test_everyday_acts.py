@@ -223,7 +223,8 @@ def test_a_slow_start_is_announced_to_systemd_and_named_by_status(agents, tmp_pa
 
 def test_a_process_prints_to_an_unread_log_and_its_last_lines_outlive_it(tmp_path, drop):
     drop(PRINTS_AND_CRASHES)
-    rpc = write_config(tmp_path, {"drop_in_dir": "plugins.d", "own_process": True})
+    config = {"drop_in_dir": "plugins.d", "plugins": {"mine": {"event_retries": 1}}}
+    rpc = write_config(tmp_path, config)
     pipe, read = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}, bytearray()
     with subprocess.Popen([SERFD, "--config-dir", "."], cwd=tmp_path, bufsize=0, **pipe) as daemon:
         try:
@@ -345,7 +346,8 @@ def test_threads_signals_and_finalizers_print_to_an_unread_log(tmp_path, drop, k
 
 def test_the_log_status_and_doctor_lead_from_a_blocking_hook_to_own_process(agents, tmp_path, drop):
     drop(STARTS_WITH.format("time.sleep(1)"))
-    agent = agents.start("serfd", "n1", f"--drop-in-dir={tmp_path}/plugins.d")
+    config = {"own_process": False}
+    agent = agents.start("serfd", "n1", f"--drop-in-dir={tmp_path}/plugins.d", config=config)
     agent.wait_for_log("set own_process = true")
     for command in ("status", "doctor"):
         assert "set own_process = true in [plugins.mine]" in serfctl(agent, command)

@@ -31,7 +31,7 @@ def test_the_next_start_does_not_repeat_that_turn(agents, tmp_path):
     (folder / "interrupter.py").write_text(INTERRUPTER)
     plugins = {"runner": {"jobs": {"tick": {"once": True, "every": "2s", "command": ["true"]}}}}
     config = {"state_dir": str(tmp_path / "state"), "plugin_dirs": [str(folder)]}
-    interrupted = config | {"plugins": plugins | {"interrupter": {}}}
+    interrupted = config | {"plugins": plugins | {"interrupter": {"own_process": False}}}
     first = agents.start("serfd", "n1", config=interrupted)
     assert first.exit_code() == 1
     earlier = runs_in(first.log())

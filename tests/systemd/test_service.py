@@ -211,7 +211,8 @@ def test_systemd_waits_for_a_slow_plugin_and_reloads_despite_its_thread(
 def test_systemd_starts_serfd_again_after_a(one: Machine, cause: str) -> None:
     one.write("/etc/serfd/plugins.d/hanging.py", HANGING_PLUGIN)
     one.configure(
-        'plugin_dirs = ["/etc/serfd/plugins.d"]\nhook_timeout = "1s"\n[plugins.hanging]',
+        'plugin_dirs = ["/etc/serfd/plugins.d"]\nhook_timeout = "1s"\n'
+        "[plugins.hanging]\nown_process = false",
         unit=QUICKLY,
     )
     one.run("systemctl start serfd")
