@@ -37,6 +37,7 @@ __all__ = ["own_network"]
 # A silent member is reported as failed within two seconds.
 QUICK = {"gossip": {"probe_interval": "200ms", "probe_timeout": "100ms"}}
 
+IN_DAEMON = {"own_process": False}
 DIARY = """
 from pathlib import Path
 from twisted.internet.defer import Deferred
@@ -156,7 +157,7 @@ def test_systemds_signal_in_the_last_moment_of_the_exit_leaves_the_status(agents
             sys.modules["late"] = Late()
         """,
     )
-    agent = agents.start("serfd", "late", config=enabled(diary.parent, "late"))
+    agent = agents.start("serfd", "late", config=enabled(diary.parent, "late") | IN_DAEMON)
     run(SERFCTL, "leave", "-rpc-addr", agent.rpc_addr)
     assert agent.exit_code() == 0
     assert "signalling" in agent.log()
@@ -181,7 +182,7 @@ def test_a_second_signal_ends_a_daemon_that_hangs_and_logs_its_stack(agents, tmp
         "    self.write('working')\n"
         "    while True: pass",
     )  # fmt: skip
-    busy = agents.start("serfd", "busy", config=enabled(diary.parent, "busy"))
+    busy = agents.start("serfd", "busy", config=enabled(diary.parent, "busy") | IN_DAEMON)
     idle = agents.start("serfd", "idle")
     idle.join(busy)
     with idle.client() as client:
@@ -268,7 +269,7 @@ def test_sigquit_logs_the_stacks_of_all_threads_and_ends_the_daemon(agents, tmp_
         "    self.write('working')\n"
         "    while True: pass",
     )  # fmt: skip
-    busy = agents.start("serfd", "busy", config=enabled(diary.parent, "busy"))
+    busy = agents.start("serfd", "busy", config=enabled(diary.parent, "busy") | IN_DAEMON)
     idle = agents.start("serfd", "idle")
     idle.join(busy)
     with idle.client() as client:
@@ -324,7 +325,7 @@ def stop(self):
 def test_threads_that_hang_delay_no_other_plugin_and_are_abandoned_at_the_stop(agents, tmp_path):
     plugin(tmp_path / "plugins", "hangs", WAYS_TO_A_THREAD)
     diary = plugin(tmp_path / "plugins", "works", WAYS_TO_A_THREAD)
-    config = {"hook_timeout": "3s", **enabled(diary.parent, "hangs", "works")}
+    config = {"hook_timeout": "3s", **enabled(diary.parent, "hangs", "works"), **IN_DAEMON}
     agent = agents.start("serfd", "busy", config=config)
     until("the other plugin has used threads", lambda: lines(diary) == ["worked"] * 3)
     agent.signal(signal.SIGUSR2)

@@ -19,13 +19,9 @@ from serfd.hooks import hookimpl
 
 @hookimpl
 def user_event(event):
-    while True:
-        try:
-            time.sleep(1000)
-        except BaseException:
-            pass
+    time.sleep(1000)
 """
-"""It survives its interruption at `hook_timeout`, after which serfd stops feeding the watchdog."""
+"""In the daemon's process, it keeps serfd from feeding the watchdog."""
 CAUSES = {
     "crash": "systemctl kill --kill-whom=main --signal=SEGV serfd",
     "suspension": "systemctl kill --kill-whom=main --signal=STOP serfd",
@@ -221,7 +217,7 @@ def test_systemd_starts_serfd_again_after_a(one: Machine, cause: str) -> None:
     assert "1 members" in shown(one, "StatusText")
     if cause == "hanging plugin":
         log = one.run("journalctl --sync; journalctl --unit serfd --lines 100")
-        assert 'hanging.py", line 8 in user_event' in log
+        assert 'hanging.py", line 6 in user_event' in log
 
 
 @pytest.mark.parametrize("change", CHANGES)

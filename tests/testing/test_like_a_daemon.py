@@ -35,9 +35,12 @@ def call(cluster, act, **table):
 
 @pytest.mark.parametrize("own_process", [True, False])
 def test_a_failed_call_that_nothing_awaits_fails_the_test_and_counts(serf_cluster, own_process):
+    def act(agent):
+        agent.run(["/no/such/pager"])
+
     cluster = serf_cluster(2)
     with pytest.raises(HookFailed, match=r"agent.run\(\) has failed, and nothing has awaited it"):
-        call(cluster, lambda agent: agent.run(["/no/such/pager"]), own_process=own_process)
+        call(cluster, act, own_process=own_process)
     assert cluster.stats().errors == 1
 
 
