@@ -31,7 +31,7 @@ def test_it_serves_join_and_members_and_tells_a_drop_in_of_a_failure(tmp_path):
     network.agent("n2", "10.0.0.2")
     assert type(agent) is Agent
     (tmp_path / "notes.py").write_text(DROP_IN)
-    config = Config(drop_in_dir=str(tmp_path))
+    config = Config(drop_in_dir=str(tmp_path), own_process=False)
     [notes] = load(config, agent)
     host = PluginHost(agent, network, hook_timeout=config.hook_timeout)
     host.attach([notes])

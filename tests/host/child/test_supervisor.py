@@ -218,8 +218,8 @@ from serfd.hooks import NodeProblem
 @hookimpl
 def start(agent): agent.report_problem(NodeProblem("mine", str(os.getpid()), "none"))
 """)
-    send_events(agent, "crash")
-    agent.wait_for_log("handled crash")
+    send_events(agent, "crash", "after")
+    agent.wait_for_log("handled after")
     with agent.client() as client:
         (problem,) = client.call("problems")["Problems"]
     assert problem["cause"] == str(stats(agent)["Pid"])
@@ -227,7 +227,7 @@ def start(agent): agent.report_problem(NodeProblem("mine", str(os.getpid()), "no
 
 @pytest.mark.slow
 def test_a_stall_in_the_daemon_is_named_by_serfctl(start):
-    agent = start(own_process=False, hook_timeout="200ms")
+    agent = start("def sleep(): time.sleep(0.2)", own_process=False)
     send_events(agent, "sleep", "after")
     agent.wait_for_log("handled after")
     for command in ("plugins", "status"):
