@@ -143,7 +143,7 @@ def test_nothing_is_watched_unless_a_plugin_has_the_hook(serf_cluster):
             self.service_changed = None
 
     cluster = serf_cluster(2)
-    watches = cluster.load(Deaf).agent._agent.watches
+    watches = cluster.load(Deaf, own_process=False).agent._agent.watches
     assert not watches.open
     cluster.load(Notes)
     assert watches.open
