@@ -1,4 +1,4 @@
-"""The memory that `own_process` costs for each plugin."""
+"""The memory of a single plugin's own process."""
 
 import tempfile
 from pathlib import Path
