@@ -195,11 +195,10 @@ def plugins_text(plugins: Sequence[Mapping[str, Any]]) -> str:
         shown = state + (", durable" if plugin["Durable"] else "")
         if plugin.get("Once"):
             shown += ", once"
-        if plugin.get("Pid"):
-            shown += f", pid {plugin['Pid']}"
-        rows.append(
-            (name, shown, *(str(plugin[n]) for n in numbers), escape_line(plugin["Source"]))
-        )
+        source = escape_line(plugin["Source"])
+        if plugin.get("Pid"):  # last, so that it moves no column
+            source += f", pid {plugin['Pid']}"
+        rows.append((name, shown, *(str(plugin[n]) for n in numbers), source))
         if plugin.get("Stalls"):
             errors.append(
                 f"{name} blocked the daemon (stalls: {plugin['Stalls']}), last in "

@@ -148,3 +148,17 @@ def test_waiting_for_a_thread_or_a_program_is_no_blocking(serf_cluster):
     cluster = serf_cluster(2)
     call(cluster, act, hook_timeout="500ms")
     assert cluster.stats().errors == 0
+
+
+@pytest.mark.parametrize("own_process", [True, False])
+def test_a_plugin_gets_a_join_for_each_live_member_at_its_start(serf_cluster, own_process):
+    class Plugin:
+        joined = ()
+
+        @hookimpl
+        def member_join(self, members):
+            self.joined += tuple(member.name for member in members)
+
+    cluster = serf_cluster(3)
+    cluster.fail("n3")
+    assert sorted(cluster.load(Plugin, own_process=own_process).joined) == ["n1", "n2"]

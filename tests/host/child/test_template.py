@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.processes import until
+from tests.system.processes import SERFCTL, run, until
 from tests.system.user_events import send_events
 
 pytestmark = pytest.mark.daemon
@@ -92,3 +92,10 @@ def test_a_fork_has_a_status_and_no_more_files_than_the_fresh_process_after_it(d
     daemon.wait_for_log("its process exited with status 7")
     assert take_report(tmp_path, "b")["files"] == fork["files"]
     assert not os.path.exists(f"/proc/{fork['pid']}")
+
+
+def test_the_pid_of_a_plugin_moves_no_column_of_serfctl_plugins(daemon, tmp_path):
+    pid = take_report(tmp_path, "a")["pid"]
+    lines = run(SERFCTL, "plugins", f"-rpc-addr={daemon.rpc_addr}").stdout.splitlines()
+    words = lines[1].split()
+    assert (words[0], words[2].isdigit(), words[-2:]) == ("a", True, ["pid", str(pid)])
