@@ -22,7 +22,7 @@ class Idle:
 
 def agent_in(cluster: SerfCluster, plugin: str = "idle", **table: Any) -> Agent:
     """Return the agent of a new plugin with this name that does nothing else."""
-    agent: Agent = cluster.load(Idle, plugin, **table).agent
+    agent: Agent = cluster.load(Idle, plugin, **{"own_process": False} | table).agent
     return agent
 
 

@@ -158,6 +158,7 @@ if sys.version_info >= (3, 12):
     MAKERS.append("asyncio.Task(work(), loop=loop, eager_start=True)")
 
 
+@pytest.mark.parametrize("both_modes", [True], indirect=True)
 @pytest.mark.parametrize("make", MAKERS)
 def test_however_a_task_is_made_it_can_await_the_agent_and_ends_with_its_plugin(run, make):
     cluster, seen = run(f"""

@@ -161,8 +161,7 @@ def test_a_removed_resource_stops_its_followers_which_say_why(cluster, programs)
     cluster.run(15)
     assert programs.story() == "-writes@n1 -address@n1"
     assert programs.problems("roles", "n1") == [
-        "roles writes cannot start: this node has no resource 'address', or its plugin has its "
-        "own process"
+        "roles writes cannot start: this node has no resource 'address', or not in this process"
     ]
     assert "address has no holder: it follows role" in " ".join(programs.problems("roles", "n2"))
     programs.load("addresses", ADDRESS, on="n1")
