@@ -302,7 +302,7 @@ class Diary:
 
 def test_a_plugin_receives_joins_after_a_start_and_its_own_nodes_leave(serf_cluster):
     cluster = serf_cluster(2)
-    assert cluster.load(Diary).seen == [("start", ["n1", "n2"])]
+    assert cluster.load(Diary).seen == [("start", ["n1", "n2"]), ("join", ["n1", "n2"])]
     cluster.restart("n1")
     diary = cluster.plugin()
     assert diary.seen == [("start", ["n1", "n2"]), ("join", ["n1", "n2"])]
@@ -317,10 +317,10 @@ def test_a_coalescing_event_is_not_queued_until_its_period_is_over(serf_cluster)
         cluster.simulation.user_event("n2", "deploy", payload.encode(), coalesce=True)
     cluster.simulation.user_event("n2", "deploy", b"now", coalesce=False)
     cluster.run(0.9)
-    assert cluster.plugin().seen[1:] == [b"now"]
+    assert cluster.plugin().seen[2:] == [b"now"]
     assert cluster.stats().waiting == 0
     cluster.settle()
-    assert cluster.plugin().seen[1:] == [b"now", b"2"]
+    assert cluster.plugin().seen[2:] == [b"now", b"2"]
 
 
 def test_the_defaults_in_the_docs_are_correct():
@@ -347,7 +347,7 @@ def test_the_example_of_all_hooks_implements_each_and_counts_its_calls(serf_clus
     cluster.fail("n3")
     answers = cluster.query("tally", source="n2")
     assert answers["n1"] == (
-        b"deploy: 1 times, failed: 1 times, service db: 1 times, "
+        b"deploy: 1 times, failed: 1 times, join: 3 times, service db: 1 times, "
         b"update of n1: 1 times, update of n2: 1 times"
     )
     cluster.reload(unit="x")
