@@ -106,6 +106,7 @@ def test_user_event(cluster, tmp_path):
 
 @pytest.mark.slow
 def test_events_lost(cluster):
+    cluster.reload(durable=False)  # a stored mailbox holds far more
     with cluster.hold():
         cluster.user_event("invalidate", times=1030)
     assert "missed 6 events" in cluster.log
