@@ -76,7 +76,6 @@ Anywhere else, enable it in serfd's configuration first:
     plugin_dirs = {directories}
 
     [plugins.{name}]
-    own_process = true
 """
 
 

@@ -23,6 +23,7 @@ from serfd.events import (
 )
 from serfd.host import loader
 from serfd.host.host import PluginHost
+from serfd.host.interpreter.guest_loop import GuestLoop
 from serfd.host.loader import LoadedPlugin, load
 from serfd.sim.cluster import Cluster
 from serfd.testing.virtual_child import VirtualChild
@@ -138,6 +139,7 @@ class Plugins:
             plugins={**{name: {} for name in names}, **tables, **more_tables},
             event_handlers=list(handlers),
             state_dir=self.state_dir,
+            own_process=False,  # `both_modes` adds the other mode
         )
         return load(config, self._agent, held=held, bundled=self.bundled, spawn=self._spawn)
 
@@ -201,21 +203,22 @@ def clock() -> Clock:
 def plugins(tmp_path: Path, agent: ObservedAgent, request) -> Plugins:
     def spawn(name, root, ended):
         local = {each: getattr(agent, each) for each in ("seen", "gate", "gates", "block")}
-        return VirtualChild(request.getfixturevalue("host").runtime, local, root, ended)
+        runtime = request.getfixturevalue("host").runtime
+        return VirtualChild(runtime._replace(loop=GuestLoop(runtime.clock)), local, root, ended)
 
     return Plugins(tmp_path, agent, spawn)
 
 
 @pytest.fixture(params=[False, True], ids=["daemon", "child"])
 def both_modes(request, monkeypatch):
-    """Run a test a second time, with each plugin in a simulated process of its own."""
+    """Run a test with each plugin in the daemon, and in a simulated process of its own."""
     tables = loader._tables
 
-    def with_own_process(config):
-        return {name: {"own_process": True, **table} for name, table in tables(config).items()}
+    def with_mode(config):
+        mode = {"own_process": request.param}
+        return {name: mode | table for name, table in tables(config).items()}
 
-    if request.param:
-        monkeypatch.setattr(loader, "_tables", with_own_process)
+    monkeypatch.setattr(loader, "_tables", with_mode)
     return request.param
 
 
