@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 def cluster(serf_cluster, receiver):
     cluster = serf_cluster(3)
     settings = {"url": f"http://{receiver.address}", "events": ["user"], "hook_timeout": "10m"}
-    cluster.load("webhook", on=cluster.names, once=True, durable=True, **settings)
+    cluster.load("webhook", on=cluster.names, once=True, in_order=False, durable=True, **settings)
     cluster.run(1)
     return cluster
 
@@ -58,12 +58,12 @@ def test_an_event_that_the_node_has_emitted_during_its_stop_is_replaced_too(clus
 
 
 def test_an_event_is_not_posted_while_the_post_of_its_replacement_is_retried(cluster, receiver):
-    receiver.refuses = lambda post: post["text"] == "v2"
+    refused_until = cluster.now + 60
+    receiver.refuses = lambda post: post["text"] == "v2" and cluster.now < refused_until
     kill_n3_and_send(cluster, "deploy", b"v2", coalesce=True)
-    assert posted_after_restart(cluster, receiver) == []
-    receiver.refuses = lambda post: False
-    cluster.run(70)
-    assert receiver.post()["text"] == "v2"
+    posted = posted_after_restart(cluster, receiver)
+    cluster.run(130)
+    assert posted + [post["text"] for post in receiver.posts()] == ["v2"]
 
 
 def test_an_event_that_another_member_has_posted_is_not_posted_again(cluster, receiver):
@@ -105,7 +105,7 @@ def test_a_new_member_does_not_replace_events_that_were_not_coalesced(
 ):
     cluster = serf_cluster(2)
     settings = {"url": f"http://{receiver.address}", "events": ["user"], "hook_timeout": "10m"}
-    settings |= {"once": True, "durable": True, "own_process": own_process}
+    settings |= {"once": True, "in_order": False, "durable": True, "own_process": own_process}
     cluster.load("webhook", **settings)
     receiver.refuses = lambda post: True
     with cluster.errors_allowed():
