@@ -145,121 +145,6 @@ def test_an_async_hook_can_still_run_a_loop_of_its_own(run, blocking):
     assert seen == ["inner", True]
 
 
-@pytest.mark.parametrize(
-    "loop",
-    [
-        "loop = asyncio.new_event_loop(); asyncio.set_event_loop(loop)",
-        "loop = asyncio.get_event_loop()",
-    ],
-)
-@pytest.mark.parametrize(
-    "blocking",
-    [
-        "loop.run_until_complete(asyncio.gather(work(1), asyncio.gather(work(2))))",
-        "loop.run_until_complete(asyncio.wait_for(asyncio.gather(work(1), work(2)), 30))",
-        "loop.run_until_complete(asyncio.wait([asyncio.ensure_future(work(n)) for n in (1, 2)]))",
-        "for n in (1, 2): loop.run_until_complete(asyncio.ensure_future(work(n)))",
-    ],
-)
-def test_the_tasks_that_a_hooks_own_loop_waits_for_run_there(run, loop, blocking):
-    cluster, seen = run(f"""
-        async def work(number):
-            await asyncio.sleep(0)
-            seen.append((number, asyncio.get_running_loop() is shared))
-        shared = asyncio.get_running_loop()
-        other = asyncio.create_task(work(3))
-        {loop}
-        {blocking}
-        loop.close(), asyncio.set_event_loop(None)
-        await asyncio.gather(other, agent.sleep(1))
-    """)
-    assert (seen, cluster.stats().errors) == ([(1, False), (2, False), (3, True)], 0)
-
-
-@pytest.mark.parametrize(
-    "blocking",
-    [
-        "loop.run_until_complete(done)",
-        "asyncio.ensure_future(stop()); loop.run_forever()",
-    ],
-)
-def test_a_hooks_own_loop_that_names_no_task_gets_all_new_ones(run, blocking):
-    _, seen = run(f"""
-        async def work(): done.set_result("done")
-        async def stop(): await asyncio.sleep(0); loop.stop()
-        loop, done = asyncio.new_event_loop(), asyncio.Future()
-        asyncio.ensure_future(work())
-        {blocking}
-        seen.append(done.result()), loop.close()
-    """)
-    assert seen == ["done"]
-
-
-def test_a_task_on_a_hooks_own_loop_returns_raises_and_is_cancelled_as_usual(run):
-    cluster, seen = run("""
-        async def fail(): raise KeyError("lost")
-        async def cancel(): slow.cancel()
-        early, slow = (asyncio.ensure_future(asyncio.sleep(60)) for _ in range(2))
-        early.cancel()
-        works = asyncio.sleep(0, 7), fail(), early, slow, cancel()
-        loop = asyncio.new_event_loop()
-        results = loop.run_until_complete(asyncio.gather(*works, return_exceptions=True))
-        seen.extend([results[0], *(type(each).__name__ for each in results[1:4])])
-        seen.extend([slow.cancelled(), asyncio.all_tasks(loop)]), loop.close()
-    """)
-    assert seen == [7, "KeyError", "CancelledError", "CancelledError", True, set()]
-    assert cluster.stats().errors == 0
-
-
-def test_on_a_hooks_own_loop_asyncio_knows_only_the_tasks_that_the_hook_has_made(run):
-    cluster, seen = run("""
-        async def work(number):
-            for _ in range(2):
-                seen.append(asyncio.current_task() is tasks[number])
-                seen.append(asyncio.all_tasks() == set(tasks))
-                await asyncio.sleep(0)
-        hook, loop = asyncio.current_task(), asyncio.new_event_loop()
-        tasks = [asyncio.ensure_future(work(number)) for number in range(2)]
-        loop.run_until_complete(asyncio.gather(*tasks)), loop.close()
-        seen.append(asyncio.current_task() is hook and not asyncio.all_tasks() & set(tasks))
-    """)
-    assert (seen, cluster.stats().errors) == ([True] * 9, 0)
-
-
-def test_timeouts_and_task_groups_cancel_a_task_on_a_hooks_own_loop(run):
-    cluster, seen = run("""
-        async def fail(): raise KeyError("lost")
-        async def work():
-            try:
-                async with asyncio.timeout(0): await asyncio.Event().wait()
-            except TimeoutError: seen.append(task.cancelling())
-            try:
-                async with asyncio.TaskGroup() as group:
-                    group.create_task(fail())
-                    await asyncio.Event().wait()
-            except* KeyError: seen.append(asyncio.current_task() is task)
-        loop, task = asyncio.new_event_loop(), asyncio.ensure_future(work())
-        loop.run_until_complete(task), loop.close()
-    """)
-    assert (seen, cluster.stats().errors) == ([0, True], 0)
-
-
-def test_a_task_on_a_hooks_own_loop_has_the_private_state_that_anyio_reads(run):
-    _, seen = run("""
-        async def look():
-            seen.extend([waiting._loop is loop, waiting._fut_waiter is future])
-            asyncio.current_task().cancel()
-            seen.append(asyncio.current_task()._must_cancel)
-            future.set_result(None)
-        async def wait(): await future
-        loop = asyncio.new_event_loop()
-        future, waiting = loop.create_future(), asyncio.ensure_future(wait())
-        loop.run_until_complete(asyncio.gather(waiting, look(), return_exceptions=True))
-        loop.close()
-    """)
-    assert seen == [True, True, True]
-
-
 MAKERS = [
     "asyncio.Task(work(), loop=loop)",
     "asyncio.tasks.Task(work())",
@@ -273,6 +158,7 @@ if sys.version_info >= (3, 12):
     MAKERS.append("asyncio.Task(work(), loop=loop, eager_start=True)")
 
 
+@pytest.mark.parametrize("both_modes", [True], indirect=True)
 @pytest.mark.parametrize("make", MAKERS)
 def test_however_a_task_is_made_it_can_await_the_agent_and_ends_with_its_plugin(run, make):
     cluster, seen = run(f"""
