@@ -140,6 +140,7 @@ class Plugins:
             event_handlers=list(handlers),
             state_dir=self.state_dir,
             own_process=False,  # `both_modes` adds the other mode
+            resync_members=False,  # the test publishes all events itself
         )
         return load(config, self._agent, held=held, bundled=self.bundled, spawn=self._spawn)
 
