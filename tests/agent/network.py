@@ -45,8 +45,8 @@ class Network(Clock):
         config = load([], flags={**flags, **settings})
         addr = bytes(map(int, (config.advertise or host).split(".")))
         snapshot = None
-        if config.snapshot_path:
-            snapshot = self.snapshots.setdefault(config.snapshot_path, SnapshotLines())
+        if config.snapshot_file:
+            snapshot = self.snapshots.setdefault(config.snapshot_file, SnapshotLines())
         node = Node(
             config, name=name, addr=addr, port=PORT, keyring=Keyring(),
             now=self.seconds(), rng=Random(host), nonce=lambda: bytes(12),

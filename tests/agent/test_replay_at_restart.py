@@ -180,5 +180,5 @@ def test_a_renamed_container_catches_up_although_a_newcomer_answers_first():
 
 
 def test_another_string_is_refused_with_the_possible_values():
-    with pytest.raises(ConfigError, match='must be true, false or "restart", not the string'):
+    with pytest.raises(ConfigError, match='be true, false, "auto" or "restart", not the string'):
         load([], flags={"replay_on_join": "true"})
