@@ -205,6 +205,7 @@ class RecordFile:
         return await self._write_lines(())
 
     async def _write_lines(self, changed: Iterable[Entry]) -> str:
+        assert self._path is not None
         count, self._line_count = self._line_count, None
         lines: list[Struct] = [*changed]
         if count is None:

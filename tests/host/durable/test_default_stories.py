@@ -5,7 +5,7 @@ import pytest
 from serfd.agent import last_run
 from tests.host.durable.default_stories import DefaultStory
 
-FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3, 4, 11, 85)]
+FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3, 4, 11, 85, 1291)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(12, 72)]
 
 
