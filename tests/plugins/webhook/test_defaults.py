@@ -5,8 +5,7 @@ from datetime import datetime
 import pytest
 
 from tests.host.triage.operating import Operator
-from tests.plugins.webhook.test_in_order import posted, send
-from tests.plugins.webhook.webhook_host import webhook
+from tests.plugins.webhook.webhook_host import posted, send, webhook
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
 from tests.host.snapshots import snapshots
 from tests.host.triage.operating import Operator
-from tests.plugins.webhook.webhook_host import webhook
+from tests.plugins.webhook.webhook_host import posted, send, webhook
 
 __all__ = ["snapshots"]
 
@@ -30,17 +30,6 @@ def cluster(serf_cluster):
     cluster = serf_cluster(3)
     with cluster.errors_allowed():
         yield cluster
-
-
-def send(cluster, *texts, name="deploy"):
-    for text in texts:
-        cluster.simulation.user_event("n1", name, text.encode(), coalesce=False)
-        cluster.run(0.5)
-
-
-def posted(cluster, receiver, seconds=20):
-    cluster.run(seconds)
-    return [post["text"] for post in receiver.posts()]
 
 
 @in_both_processes
