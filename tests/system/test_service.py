@@ -620,9 +620,9 @@ def test_a_reload_frees_the_plugin_that_it_has_replaced(reloads, tmp_path):
     hooks = "@hookimpl\ndef start(self): import gc; gc.disable(); self.me = self\n"
     hooks += "def __del__(self): self.write('{0} is freed')\n"
     diary = plugin(folder, "cyclic", hooks.format("first"))
-    reloading = reloads(enabled(folder, "cyclic"))
+    reloading = reloads(enabled(folder, "cyclic") | IN_DAEMON)
     plugin(folder, "cyclic", hooks.format("second"))
-    reloading.reload(enabled(folder, "cyclic"))
+    reloading.reload(enabled(folder, "cyclic") | IN_DAEMON)
     until_is("the diary", partial(lines, diary), ["first is freed"])
 
 
