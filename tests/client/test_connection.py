@@ -69,7 +69,7 @@ def query_as_go_sends_it():
         ("go-keys-install", lambda c: c.install_key(KEY)["NumResp"], 2),
         ("go-keys-use", lambda c: c.use_key(KEY)["Messages"], {}),
         ("go-keys-remove", lambda c: c.remove_key(OLD_KEY)["Keys"], None),
-        ("go-event", lambda c: c.event("deploy", b"v1.2"), None),
+        ("go-event", lambda c: c.event("deploy", b"v1.2", coalesce=True), None),
         ("go-event-nopayload", lambda c: c.event("deploy", coalesce=False), None),
         (
             "go-query",
