@@ -30,7 +30,7 @@ from tests.fake_agent import HELLO, RecordedAgent, frames, reply
         ),
         (
             "go-event-nopayload",
-            ["event", "deploy"],
+            ["event", "-coalesce=false", "deploy"],
             "Event 'deploy' dispatched! Coalescing enabled: false\n",
         ),
         (

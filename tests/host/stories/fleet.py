@@ -332,13 +332,13 @@ class Fleet(ExitStack):
         process.listeners.append(emitted)
 
     def _observe_superseded(self):
-        def listed(deliveries):
+        def listed(deliveries, *reasons):
             event = self.record.events[int(deliveries.under_way.pending.payload)]
             self.record.note_superseded(event, deliveries._plugin.agent.name)
-            list_superseded(deliveries)
+            list_uncalled(deliveries, *reasons)
 
-        list_superseded = OnceDeliveries._list_superseded
-        self.enter_context(mock.patch.object(OnceDeliveries, "_list_superseded", listed))
+        list_uncalled = OnceDeliveries._list_uncalled
+        self.enter_context(mock.patch.object(OnceDeliveries, "_list_uncalled", listed))
 
     def _read_statuses(self):
         self.sim.after(STATUS_INTERVAL, self._read_statuses)
