@@ -166,7 +166,7 @@ def eagerly(in_thread: InThread) -> InThread:
             return HANDED_OVER
 
         later = in_thread(work)
-        if later.called and not results:
+        if later.called and not later.paused and not results:
             return later
         # If `function` raises, the lock stays held: the wait runs out, and `later` has the error.
         is_done = bool(results) or patience.wait(lambda seconds: running.acquire(timeout=seconds))

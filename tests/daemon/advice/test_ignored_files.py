@@ -79,8 +79,7 @@ def test_a_plugins_d_that_no_setting_names_is_named(folder, given):
     assert ignored_files(Config(), paths) == []
     (folder / "a.py").write_text(PLUGIN)
     assert ignored_files(Config(), paths) == [
-        f"serfd does not run {folder}/a.py; set own_process = true, "
-        f'and set drop_in_dir = "{folder}"'
+        f'serfd does not run {folder}/a.py; set drop_in_dir = "{folder}"'
     ]
     for config in (
         Config(drop_in_dir=str(folder)),
