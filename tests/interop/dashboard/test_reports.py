@@ -45,7 +45,7 @@ def test_events_has_the_version_of_a_deploy_but_no_other_argument(
 
 
 def test_an_orderly_leave_raises_no_alarm(dashboard: Dashboard, agents: Agents) -> None:
-    web = agents.start("serfd", "web1")
+    web = agents.start("serfd", "web1", LOCAL)
     dashboard.agent.join(web)
     page = dashboard.open("problems")
     expect(page.locator(".verdict")).to_contain_text("No problems2 of 2")
