@@ -94,4 +94,6 @@ def test_a_maintenance_has_its_own_time(dashboard: Dashboard, agents: Agents) ->
     expect(maintenance).to_contain_text("since ")
     status = page.locator("dialog dt:text-is('status') + dd")
     seconds = "element => Date.parse(element.textContent.split('since ')[1]) / 1000"
-    assert status.evaluate(seconds) <= joined_at < maintenance.evaluate(seconds)
+    assert joined_at < maintenance.evaluate(seconds)
+    # The status has no time if lb1 has met web1 in their exchange of states, not by gossip.
+    expect(status).not_to_contain_text(maintenance.inner_text())
