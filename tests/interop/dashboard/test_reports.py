@@ -45,7 +45,7 @@ def test_events_has_the_version_of_a_deploy_but_no_other_argument(
 
 
 def test_an_orderly_leave_raises_no_alarm(dashboard: Dashboard, agents: Agents) -> None:
-    web = agents.start("serfd", "web1")
+    web = agents.start("serfd", "web1", LOCAL)
     dashboard.agent.join(web)
     page = dashboard.open("problems")
     expect(page.locator(".verdict")).to_contain_text("No problems2 of 2")
@@ -94,4 +94,6 @@ def test_a_maintenance_has_its_own_time(dashboard: Dashboard, agents: Agents) ->
     expect(maintenance).to_contain_text("since ")
     status = page.locator("dialog dt:text-is('status') + dd")
     seconds = "element => Date.parse(element.textContent.split('since ')[1]) / 1000"
-    assert status.evaluate(seconds) <= joined_at < maintenance.evaluate(seconds)
+    assert joined_at < maintenance.evaluate(seconds)
+    # The status has no time if lb1 has met web1 in their exchange of states, not by gossip.
+    expect(status).not_to_contain_text(maintenance.inner_text())
