@@ -178,7 +178,7 @@ def serve() -> None:
 def _fork_orphan() -> bytes | None:
     """Return None in the new process; here its id, once it leads a session and is adopted."""
     reader, writer = os.pipe()
-    with open(reader, "rb", 0) as reading, open(writer, "wb", 0) as writing:
+    with os.fdopen(reader, "rb", 0) as reading, os.fdopen(writer, "wb", 0) as writing:
         middle = os.fork()
         if middle:
             writing.close()
