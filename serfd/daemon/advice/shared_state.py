@@ -33,9 +33,9 @@ def warn_of_shared_state(config: Config) -> None:
             _log.warning(_WARNING, "state_dir", config.state_dir)
     with suppress(OSError):
         # The file itself cannot carry the mark, because each compaction replaces it.
-        snapshot = os.path.realpath(config.snapshot_path)
+        snapshot = os.path.realpath(config.snapshot_file)
         if os.path.isfile(snapshot) and _mark(*os.path.split(snapshot)):
-            _log.warning(_WARNING, "snapshot_path", config.snapshot_path)
+            _log.warning(_WARNING, "snapshot_path", config.snapshot_file)
 
 
 def _mark(folder: str, name: str = "") -> bool:

@@ -103,7 +103,7 @@ def test_cancelling_ends_the_wait_of_the_member_but_not_its_maintenance(shop):
     assert drain.is_open_after(1)
     drain.deferred.cancel()
     shop.cluster.run(0.5)
-    assert not shop.agent("n2")._agent.drains._waits
+    assert not shop.cluster._agent_of("n2").drains._waits
     assert "web" in shop.maintenance("n2")
 
 

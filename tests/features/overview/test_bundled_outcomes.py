@@ -19,8 +19,8 @@ LEAKS = "user:deploy=cat >&2; exit 7"
 
 
 @pytest.fixture
-def cluster(serf_cluster):
-    cluster = serf_cluster(2)
+def cluster(serf_cluster, request):
+    cluster = serf_cluster(2, **getattr(request, "param", {}))
     _ = cluster._hosts["n2"]  # starts its daemon
     with cluster.errors_allowed():
         yield cluster
@@ -208,6 +208,7 @@ def test_other_members_get_the_exit_status_for_any_kind_of_event(cluster, client
     assert row["error"].endswith("script 'echo': exit status 41")
 
 
+@pytest.mark.parametrize("cluster", [{"snapshot_path": ""}], indirect=True)
 def test_having_had_no_handler_for_an_equal_event_does_not_answer_for_a_missed_one(cluster, client):
     def event_time():
         return cluster.simulation.processes["n1"].node.layer.event_receiver.clock.time
