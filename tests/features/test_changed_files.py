@@ -33,7 +33,7 @@ def reload(cluster, folder):
 def ask(cluster):
     """Return a list that gets the notes of a status when its reply comes."""
     replies = []
-    session = SimpleNamespace(agent=cluster._agent_of("n1"))
+    session = SimpleNamespace(agent=cluster._agent_of("n1"), sees_payloads=True)
     asking = Deferred.fromCoroutine(problems_and_changed_files(session))
     asking.addCallback(lambda body: [note["text"] for note in body.get("Reminders", ())])
     asking.addBoth(replies.append)

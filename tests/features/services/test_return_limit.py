@@ -17,7 +17,7 @@ class Host:
 
     def __init__(self, cluster, folder):
         self.cluster, self.folder = cluster, folder
-        cluster.load(Idle)
+        cluster.load(Idle, own_process=False)
         self.registry.register("web", TTL)
         self.registry.report("web")
 
