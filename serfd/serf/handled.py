@@ -126,6 +126,11 @@ class Handled:
             if time_of(digest) < clock:
                 self.add(digest, at=None)
 
+    def lacking(self, encoded: bytes, *, after: int) -> set[bytes]:
+        """Return the digests in another node's list that are later than `after`, and not here."""
+        digests = _digests(encoded) if is_encoding(encoded) else ()
+        return {digest for digest in digests if time_of(digest) > after and digest not in self}
+
     def encoded(self, before: float = math.inf) -> bytes:
         """Return the digests, except those of messages that were delivered from this time on."""
         digests = [digest for digest, at in self._digests.items() if at is None or at < before]

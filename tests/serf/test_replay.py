@@ -314,6 +314,26 @@ def test_events_beyond_the_replay_are_counted(setting, sent, counts):
     assert (len(names(one)) + len(missed), lost) == (RING_SIZE, counts)
 
 
+@pytest.mark.parametrize("setting", ["auto", "restart"])
+@pytest.mark.parametrize(("size", "counts"), [(2, [1]), (3, [])])
+def test_an_event_is_counted_if_all_its_holders_have_restarted(setting, size, counts):
+    cluster = make(size, 1, snapshots=True)
+    cluster.config = replace(cluster.config, replay_on_join=setting)
+    cluster.user_event("n1", "v1")
+    cluster.run(5)
+    cluster.stop("n0")
+    cluster.user_event("n1", "v2")
+    cluster.run(40)
+    cluster.restart("n1", rejoin=False)
+    cluster.run(40)
+    lost = []
+    for _ in range(2):
+        back = cluster.restart("n0", rejoin=False)
+        back.node.layer.event_receiver.notify_lost = lost.append
+        cluster.run(20)
+    assert lost == counts
+
+
 def test_a_clock_that_leaps_without_events_loses_none():
     one = OneNode("n2")
     _, lost = reported(one)
