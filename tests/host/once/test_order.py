@@ -11,6 +11,8 @@ from twisted.internet.defer import Deferred
 
 from serfd.events import MemberEvent, MemberEventKind, UserEvent
 from serfd.hooks import RetryLater, hookimpl
+from serfd.host.delivery.logbook_entries import Occasion
+from serfd.host.delivery.script_runs import ScriptRun
 from serfd.host.once.ledger import Ledger
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
@@ -579,9 +581,11 @@ def test_a_member_claims_only_the_events_for_which_it_has_a_script(
 def test_a_script_that_outlives_a_restart_holds_the_others_back_but_not_for_ever(
     cluster, desk, monkeypatch
 ):
+    def left_runs(_folder, _stored, _id_of, now):
+        yield ScriptRun(Occasion("before-restart", "", now), "", now, lambda: 4711, "user", "")
+
+    monkeypatch.setattr("serfd.host.delivery_options.left_runs", left_runs)
     cluster.restart("n3")
-    agent, began_at = cluster._hosts["n3"].daemon.agent, cluster.now
-    monkeypatch.setattr(agent, "running_for", lambda *_, **__: cluster.now - began_at)
     cluster.reload(on="n3", once=True, hook_timeout="20s")
     send(cluster, "v1", pause=15)
     assert deploys(desk) == []

@@ -42,7 +42,7 @@ def test_the_invariants_hold(seed):
         ("foreign_output", Attempt, "error", "output-0"),
         ("missing_notes", reminders, "_keeps_event_waiting", lambda *_: False),
         ("needless_notes", reminders, "_keeps_event_waiting", lambda *_: True),
-        ("hidden_failures", Logbook, "give_up", lambda *_, **__: None),
+        ("hidden_failures", Logbook, "add", lambda *_, **__: None),
     ],
 )
 def test_a_judge_notices_a_planted_fault(monkeypatch, judge, owner, name, stand_in):
