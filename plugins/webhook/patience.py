@@ -32,6 +32,11 @@ class Patience:
         self._doubtful_at = now if is_doubtful else None
         self._is_awaited = is_doubtful or not was_sent or reply.status in _BUSY
 
+    @property
+    def is_doubtful(self) -> bool:
+        """Whether the event may have caused the last failure."""
+        return self._doubtful_at is not None
+
     def lasts(self, now: float) -> bool:
         """Whether the event waits for a further attempt."""
         is_in_time = now < self._arrived_at + OUTAGE_WAIT and self._doubtful_for < DOUBT_WAIT

@@ -47,7 +47,10 @@ def keeping_of(plugin: LoadedPlugin) -> Keeping:
     is_webhook = plugin.is_bundled and plugin.options.plugin == "webhook"
     posted = user_filters(plugin.table) if is_webhook else None
     if plugin.options.durable is None:
-        is_stored = is_script or (guards_hook and not has_stand_ins(plugin))
+        # A post may wait for a day, in which all the members that could stand in may restart.
+        is_in_order = is_webhook and plugin.options.once
+        guards_hook &= not is_in_order  # `once` repeats a post that a crash has cut off
+        is_stored = is_script or is_in_order or (guards_hook and not has_stand_ins(plugin))
         return Keeping(
             user_events=is_stored, changes=is_script, guards_hook=guards_hook, posted=posted
         )
@@ -81,6 +84,12 @@ def has_stand_ins(plugin: LoadedPlugin) -> bool:
     if plugin.options.once:
         return True
     return plugin.is_bundled and typed(plugin.table.get("once"), bool) is True
+
+
+def lets_changes_pass(plugin: LoadedPlugin) -> bool:
+    """Return whether changes overtake a postponed user event, as one that awaits a receiver."""
+    is_webhook = plugin.is_bundled and plugin.options.plugin == "webhook"
+    return is_webhook and (plugin.options.once or not has_stand_ins(plugin))
 
 
 def repeats_cut_off(plugin: LoadedPlugin) -> bool:

@@ -161,6 +161,8 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
         if common.assume_restart and not (wait or self.follows):
             raise ValueError("assume_restart is set, but wait_for_restart is missing")
         for key in ResourceSettings.__struct_fields__ if self.follows else ():
+            if key == "give_up_after" and not common.give_up_after:
+                continue  # true of any follower: only its leader gives up
             if key not in _OWN_KEYS and getattr(common, key) != getattr(ResourceSettings(), key):
                 raise ValueError(
                     f"{key} cannot be set together with follows: the group has that of its leader"

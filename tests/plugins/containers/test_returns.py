@@ -65,7 +65,7 @@ def test_a_deploy_waits_only_for_those_that_have_ended_since_it_began(host, engi
 def test_stable_for_passes_over_an_old_crash_but_not_a_new_one(host, engine):
     crash(host, "old")
     host.agent.registry.set_maintenance("web", enable=True)
-    stability = Stability(host.agent, "web", lambda: ["n1"])
+    stability = Stability(host.agent, "web", lambda: ["n1"], is_strict=True)
     host.agent.registry.set_maintenance("web", enable=False)
     assert stability.faults() == {"n1": "critical"}
     engine.run("new-1", WEB)

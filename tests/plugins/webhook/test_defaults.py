@@ -148,6 +148,43 @@ def test_with_once_few_members_try_a_refused_event(load, receiver, status, table
     assert len(set(tried)) == members
 
 
+def test_with_once_only_three_members_send_an_event_that_may_crash_the_receiver(load, receiver):
+    cluster = load(5, once=True)
+    tried = refuse(receiver, "v1", 502)
+    with cluster.errors_allowed():
+        send(cluster, "v1", "v2")
+        assert posted(cluster, receiver, 500) == []
+        assert posted(cluster, receiver, 400) == ["v2"]
+    assert len(set(tried)) == 3
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_with_once_waiting_events_outlast_a_restart_of_each_member(load, receiver, size):
+    cluster = load(size, once=True)
+    receiver.unplug()
+    with cluster.errors_allowed():
+        send(cluster, "v1", "v2")
+        for name in cluster.names:
+            cluster.restart(name)
+            cluster.run(20)
+    receiver.plug_in()
+    assert posted(cluster, receiver, 120) == ["v1", "v2"]
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_a_members_failure_overtakes_a_user_event_that_waits(load, receiver, once):
+    cluster = load(3, ["user:deploy", "member-failed"], once=once)
+    refuse(receiver, "v1", 503)
+    send(cluster, "v1", "v2")
+    cluster.run(100)
+    cluster.fail("n3")
+    cluster.run(60)
+    assert {post["event"] for post in receiver.posts()} == {"member-failed"}
+    receiver.refuses = lambda post: False
+    posts = posted(cluster, receiver, 120)
+    assert (posts[0], posts[-1], len(posts)) == ("v1", "v2", 2 if once else 4)
+
+
 def test_only_members_with_the_once_tags_post_in_order(load, receiver):
     cluster = load(3, once=True, once_tags={"role": "ops"})
     for name in ("n2", "n3"):
@@ -156,6 +193,24 @@ def test_only_members_with_the_once_tags_post_in_order(load, receiver):
         cluster.run(10)
         assert [(post["text"], post["node"]) for post in receiver.posts()] == [(name, name)]
         cluster.update_tags(name, role=None)
+
+
+@pytest.mark.parametrize("successor", ["n2", "n3", ""])
+def test_a_waiting_event_follows_the_once_tags_or_is_listed_as_failed(load, receiver, successor):
+    cluster = load(3, once=True, once_tags={"role": "ops"})
+    cluster.update_tags("n2", role="ops")
+    receiver.unplug()
+    with cluster.errors_allowed():
+        send(cluster, "v1")
+        cluster.run(100)
+        cluster.update_tags("n2", role=None)
+        cluster.run(40)
+        if successor:
+            cluster.update_tags(successor, role="ops")
+        receiver.plug_in()
+        assert posted(cluster, receiver, 90) == (["v1"] if successor else [])
+    state = Operator(cluster, "webhook").rows()["v1"]["state"]
+    assert state == ("handled" if successor else "failed")
 
 
 @pytest.mark.parametrize("format_", ["slack", "alertmanager"])
