@@ -44,7 +44,7 @@ def test_the_success_of_another_hook_does_not_hide_the_failures(serf_cluster, ow
 def test_each_call_of_a_hook_that_the_plugin_has_is_logged(serf_cluster, own_process, caplog):
     caplog.set_level(logging.DEBUG, "serfd.hooks_called")
     cluster = serf_cluster(2)
-    cluster.load(Pager, own_process=own_process)
+    cluster.load(Pager, own_process=own_process, resync_members=False)
     cluster.join("n3")
     cluster.leave("n3")
     calls = [each.getMessage() for each in caplog.records if each.name == "serfd.hooks_called"]

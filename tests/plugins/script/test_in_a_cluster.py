@@ -2,6 +2,8 @@
 
 import pytest
 
+from tests.host.triage.operating import Operator
+
 
 @pytest.fixture
 def output(tmp_path):
@@ -114,3 +116,22 @@ def test_an_update_keeps_its_place_among_the_changes_that_wait(serf_cluster, out
     assert output.read_text().split() == [
         "10.0.0.2:1", "passing", "10.0.0.2:2", "passing", "10.0.0.2:2", "none",
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("edited", "again", "is_listed"), [("ABC", ["B"], False), ("AB", [], True)]
+)
+def test_a_retry_repeats_no_success_whose_handler_was_edited(
+    serf_cluster, output, edited, again, is_listed
+):
+    cluster = serf_cluster(1)
+    op = Operator(cluster, "script")
+    line = f"user:deploy=echo {{0}} >> {output}; echo no >&2; [ {{0}} != {{1}} ]"
+    cluster.load("script", handlers=[line.format(name, "B") for name in "ABC"])
+    with cluster.errors_allowed():
+        op.send("v1")
+        cluster.reload("script", handlers=[line.format(name, "none") for name in edited])
+        op.retry("all")
+        cluster.settle()
+    assert output.read_text().split() == [*"ABC", *again]
+    assert any(row["state"] == "failed" for row in op.listing()["Deliveries"]) == is_listed

@@ -9,6 +9,7 @@ from twisted.internet.task import deferLater
 
 from serfd.events import Instance, MemberEventKind, Service, ServiceChange, ServiceEvent
 from serfd.testing.virtual_machine import VirtualAgent
+from tests.host.triage.operating import Operator
 from tests.plugins.script.script_host import Running, member, result
 
 LEAVE, FAILED, UPDATE = MemberEventKind.LEAVE, MemberEventKind.FAILED, MemberEventKind.UPDATE
@@ -368,3 +369,20 @@ def test_a_failed_update_is_repeated_although_a_leave_has_waited_behind_it(
             cluster.run(1)
         cluster.run(200)
     assert slow_script[-1] == "update"
+
+
+def test_a_leave_whose_script_waits_at_a_restart_runs_and_is_not_listed(
+    serf_cluster, slow_script, tmp_path
+):
+    cluster = serf_cluster(3, state_dir=tmp_path)
+    cluster.load("script", handlers=["user:other,member-update,member-leave=note"])
+    for name in "n1", "n2":
+        cluster.update_tags(name, role="new")
+    cluster.leave("n3")
+    assert "leave" not in slow_script
+    with cluster.errors_allowed():
+        cluster.restart("n1")
+        cluster.run(200)
+    assert slow_script.count("leave") == 1
+    rows = Operator(cluster, "script").listing()["Deliveries"]
+    assert [row["state"] for row in rows if row["event"] == "member-leave"] == ["handled"]
