@@ -176,10 +176,13 @@ def test_scripts_and_plugins_can_write_only_serfds_own_files(one: Machine) -> No
 
 def test_a_plugin_runs_in_its_own_process_which_ends_with_the_daemon(one: Machine) -> None:
     one.write("/etc/serfd/plugins.d/notebook.py", NOTEBOOK)
-    table = '[plugins.notebook]\nown_process = true\nmemory_limit = "200MB"\n'
+    table = '[plugins.notebook]\nmemory_limit = "200MB"\n[plugins.second]\nplugin = "notebook"\n'
     one.configure(f'plugin_dirs = ["/etc/serfd/plugins.d"]\n{table}')
     one.run("systemctl start serfd; systemctl reload serfd; serfctl event hello")
     one.until("grep '^hello$' /var/lib/serfd/notebook/last")
-    (pid,) = re.findall(r"pid (\d+)", one.run("serfctl plugins"))
+    pid, second = re.findall(r"pid (\d+)", one.run("serfctl plugins"))
+    # The unit's sandbox lets serfd fork both from one template, so they have the same addresses.
+    heaps = [one.run(f"grep -m1 heap /proc/{each}/maps").split("-")[0] for each in (pid, second)]
+    assert heaps[0] == heaps[1]
     one.run(f"kill -STOP {pid}; systemctl kill --kill-who=main --signal=KILL serfd")
     one.until(f"test ! -e /proc/{pid}")
