@@ -4,11 +4,13 @@ import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from enum import Enum
 
 import pytest
 from twisted.internet.protocol import Factory
 
-from serfd.hooks import ConfigError, hookimpl
+from serfd.hooks import ConfigError, Seconds, Struct, hookimpl
 from serfd.testing import HookFailed
 
 START = "from serfd.hooks import hookimpl\n@hookimpl\ndef start(): pass\n"
@@ -162,3 +164,43 @@ def test_a_plugin_gets_a_join_for_each_live_member_at_its_start(serf_cluster, ow
     cluster = serf_cluster(3)
     cluster.fail("n3")
     assert sorted(cluster.load(Plugin, own_process=own_process).joined) == ["n1", "n2"]
+
+
+class Colour(Enum):
+    RED = "red"
+
+
+class Target(Struct):
+    host: str
+    wait: Seconds
+
+
+def test_settings_may_be_given_as_the_objects_that_the_plugin_gets(serf_cluster):
+    class Plugin:
+        class Settings(Struct):
+            colour: Colour
+            targets: list[Target]
+            pause: timedelta
+
+        def __init__(self, settings):
+            self.settings = settings
+
+    given = {
+        "colour": Colour.RED,
+        "targets": [Target("a", Seconds(1.5))],
+        "pause": timedelta(seconds=3),
+    }
+    assert serf_cluster(1).load(Plugin, **given).settings == Plugin.Settings(**given)
+
+
+def test_a_reload_keeps_a_plugin_that_only_declares_permissions(serf_cluster):
+    class Plugin:
+        class Settings(Struct):
+            certificate: str
+
+        @staticmethod
+        @hookimpl
+        def needed_permissions(needs): ...
+
+    cluster = serf_cluster(1)
+    assert cluster.load(Plugin, certificate="/z") is cluster.reload()

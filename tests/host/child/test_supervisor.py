@@ -106,6 +106,7 @@ def start(agent): agent.later(0.1, block)
     send_events(agent, "meanwhile")
     agent.wait_for_log("handled meanwhile")
     assert (stats(agent)["Restarts"], stats(agent)["Lost"]) == (1, 0)
+    assert "during" not in stats(agent)["LastError"]
 
 
 def test_the_daemon_answers_while_a_hook_blocks(start, tmp_path):
