@@ -13,7 +13,7 @@ from serfd.http.messages import BadRequest
 
 
 @pytest.fixture
-def fragile(serf_cluster, tmp_path):
+def fragile(serf_cluster, tmp_path, request):
     """A cluster, its plugin's child, and what the plugin has seen; `poison` ends the child."""
     seen = []
 
@@ -34,12 +34,13 @@ def fragile(serf_cluster, tmp_path):
                 raise SystemExit
 
     cluster = serf_cluster(2, state_dir=tmp_path)
-    cluster.load(Fragile, own_process=True)
+    cluster.load(Fragile, durable=getattr(request, "param", "auto"))
     daemon = cluster._hosts["n1"].daemon
     return cluster, daemon, seen
 
 
-def test_an_event_that_ends_three_processes_is_set_aside(fragile, tmp_path):
+@pytest.mark.parametrize("fragile", [True], indirect=True)
+def test_a_durable_event_that_ends_three_processes_is_set_aside(fragile, tmp_path):
     cluster, daemon, seen = fragile
     subscriptions = len(daemon.agent._listeners), len(daemon.agent.watches.open)
     with cluster.errors_allowed():
@@ -80,7 +81,10 @@ def test_crashes_are_counted_and_logged_although_resync_members_repeats_the_even
 
 
 @pytest.mark.parametrize("place", [0, 1, 4, 11])
-def test_a_crash_amid_a_backlog_repeats_only_its_own_event(fragile, place):
+@pytest.mark.parametrize(
+    ("fragile", "tries"), [("auto", 1), (False, 1), (True, 3)], indirect=["fragile"]
+)
+def test_a_crash_amid_a_backlog_affects_only_its_own_event(fragile, place, tries):
     cluster, _, seen = fragile
     before, after = [f"a{n}" for n in range(place)], [f"b{n}" for n in range(6)]
     with cluster.errors_allowed():
@@ -88,7 +92,7 @@ def test_a_crash_amid_a_backlog_repeats_only_its_own_event(fragile, place):
             for name in (*before, "poison", *after):
                 cluster.user_event(name)
         cluster.run(10)
-    assert [name for name, _ in seen if name != "start"] == [*before, *["poison"] * 3, *after]
+    assert [name for name, _ in seen if name != "start"] == [*before, *["poison"] * tries, *after]
 
 
 def test_neither_end_keeps_what_the_other_has_dropped(fragile):

@@ -263,7 +263,7 @@ def test_a_method_named_like_a_hook_but_not_marked_causes_a_warning(plugins, cap
     ("table", "text"),
     [
         ({"plugin": 5}, "key 'plugin' in [plugins.a]: found 5, expected a plugin's name"),
-        ({"durable": "yes"}, "key 'durable' in [plugins.a]: found 'yes', expected true or false"),
+        ({"durable": "yes"}, "key 'durable' in [plugins.a]: found 'yes', expected true, false"),
         ({"plugin": "../a"}, "'../a' is not a plugin's name"),
         ({"plugin": "nope"}, "no plugin 'nope' for [plugins.a]"),
     ],
