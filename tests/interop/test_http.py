@@ -2,14 +2,14 @@
 
 import json
 import subprocess
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.interop.proxy import NGINX, running
 from tests.programs import require
 from tests.system.processes import LIMIT, LOCAL, AgentProcess, Agents, free_port, until, until_is
 
@@ -20,19 +20,6 @@ TOKENS = {"ops": {"sha256": sha256(TOKEN.encode()).hexdigest(), "rights": "admin
 JSON = ("-H", "Content-Type: application/json")
 ADMIN = (*JSON, "-H", f"Authorization: Bearer {TOKEN}")
 
-NGINX = """
-user www-data;
-pid {folder}/nginx.pid;
-error_log {folder}/nginx.log;
-events {{}}
-http {{
-    access_log off;
-    server {{
-        listen 127.0.0.1:{port};
-        location /serf/ {{ proxy_pass http://{target}/; }}
-    }}
-}}
-"""
 PROMETHEUS = """
 global: {{ scrape_interval: 1s }}
 scrape_configs:
@@ -51,19 +38,6 @@ def curl(*arguments: str) -> str:
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
     return done.stdout
-
-
-@contextmanager
-def running(argv: Sequence[str], output: Path) -> Iterator[None]:
-    """Run a program in the background."""
-    with output.open("wb") as file:
-        process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
-    try:
-        yield
-    finally:
-        process.terminate()
-        process.wait(LIMIT)
-        print(f"--- {argv[0]}\n{output.read_text()[-3000:]}")
 
 
 class Stream:

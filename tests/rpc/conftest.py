@@ -82,6 +82,13 @@ def connect(serve, cluster):
     return lambda: Client(factory, cluster).shake_hands()
 
 
+@pytest.fixture
+def as_root(monkeypatch):
+    """The kernel reports root as the user of every client."""
+    monkeypatch.setattr("serfd.rpc.connection._socket_of", lambda transport: transport)
+    monkeypatch.setattr("serfd.rpc.connection.peer_user", lambda _: 0)
+
+
 class SentQuery(NamedTuple):
     """A query that the agent has sent."""
 

@@ -454,12 +454,6 @@ def pairs(received):
 OLD, NEW = (base64.b64encode(bytes([number]) * 16).decode() for number in (1, 2))
 
 
-@pytest.fixture
-def as_root(monkeypatch):
-    monkeypatch.setattr("serfd.rpc.connection._socket_of", lambda transport: transport)
-    monkeypatch.setattr("serfd.rpc.connection.peer_user", lambda _: 0)
-
-
 def key_reply(cluster, client, command, key=""):
     client.ask(command, {"Key": key} if key else None)
     cluster.settle()

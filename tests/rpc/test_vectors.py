@@ -109,6 +109,7 @@ class Exchange(NamedTuple):
 
 @pytest.mark.parametrize("feeding", ["in one piece", "byte by byte"])
 @pytest.mark.parametrize("name", sorted(VECTORS.keys() - OTHERWISE.keys()))
+@pytest.mark.usefixtures("as_root")
 def test_a_recorded_conversation_has_the_same_replies(name, feeding, serf_cluster):
     vector = VECTORS[name]
     cluster = cluster_like(name, serf_cluster)

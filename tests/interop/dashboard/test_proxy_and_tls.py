@@ -8,7 +8,7 @@ from playwright.sync_api import Browser, Error, expect
 
 from tests.certificates import Authority
 from tests.interop.dashboard.pages import Dashboard, row, serve, submit, url_of
-from tests.interop.test_http import NGINX, running
+from tests.interop.proxy import NGINX, running
 from tests.programs import require
 from tests.system.processes import LOCAL, Agents, free_port, run, until
 
