@@ -285,3 +285,14 @@ def test_a_missed_event_without_a_handler_is_not_listed(serf_cluster, tmp_path, 
     reboot()
     restart(op)
     assert failed(op) == ["deploy"]
+
+
+@pytest.mark.parametrize("rejoins", [False, True])
+def test_events_that_wait_at_a_leave_are_listed_unless_the_member_rejoins(start, rejoins):
+    op = start(rejoin_after_leave=rejoins)
+    op.slow = {"a"}
+    send(op, "a", "b")
+    op.cluster.leave("n1")
+    op.slow.clear()
+    restart(op)
+    assert ("b" in op.done, "b" in failed(op)) == (rejoins, not rejoins)
