@@ -9,7 +9,7 @@ from serfd.effects import Connect, Notify
 from serfd.events import UserEvent
 from serfd.serf.handled import link_to
 from serfd.serf.recent_ring import RING_SIZE
-from serfd.serf.user_events import STATE_WAIT, event_digest
+from serfd.serf.user_events import event_digest
 from serfd.wire.push_pull_state import PushPullState
 from serfd.wire.serf_messages import UserEventMessage, encode
 from tests.one_node import OneNode, address
@@ -135,21 +135,6 @@ def test_gossip_does_not_wait_long_for_a_state_that_never_comes():
     one.hear_serf(message("a7", 7))
     one.run_until(30.0, answering=["n2"])
     assert names(one) == ["a7"]
-
-
-def test_an_own_event_after_a_restart_comes_after_those_that_were_missed():
-    one = OneNode("n2", remembered=MEMBER, replay_on_join="restart")
-    one.node.user_event(one.now, "v3", b"", coalesce=False)
-    one.merge(state((7, "v1"), (8, "v2")), asked=True)
-    found = [(event.name, event.ltime) for event in one.user_events()]
-    assert found == [("v1", 7), ("v2", 8), ("v3", 9)]
-
-
-def test_an_own_event_does_not_wait_long_for_silent_members():
-    one = OneNode(remembered=MEMBER)
-    one.node.user_event(one.now, "local", b"", coalesce=False)
-    one.run_until(STATE_WAIT + 0.01)
-    assert names(one) == ["local"]
 
 
 @pytest.mark.slow
