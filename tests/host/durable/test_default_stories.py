@@ -4,6 +4,8 @@ import pytest
 
 from serfd.agent import last_run
 from tests.host.durable.default_stories import DefaultStory
+from tests.host.stories.host_fleet import HostFleet
+from tests.host.stories.record import Setup
 
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3, 4, 11, 85, 1291)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(12, 72)]
@@ -15,18 +17,36 @@ def test_the_invariants_hold(seed):
     assert story.play() == [], story.diary
 
 
+def test_a_lone_host_runs_its_waiting_events_again_once_its_disk_has_room():
+    with HostFleet(Setup(size=1, once=False, durable=False, hook_time=3), seed=1) as fleet:
+        fleet.fill_disk("n1", 10)
+        fleet.send("n1", "job", coalesces=False)
+        fleet.run(5)
+        fleet.kill("n1", down_for=10)
+        fleet.run(60)
+        _, waiting = (fleet.send("n1", "job", coalesces=False) for _ in range(2))
+        fleet.run(1)
+        fleet.kill("n1", down_for=1)
+        fleet.run(20)
+    assert [call.has_worked for call in waiting.calls] == [True]
+
+
 FAULTS = {
-    "doubled_calls": ("serfd.host.journals.may_run", lambda *_: True),
-    "vanished_events": ("serfd.host.journals.list_left_over", lambda *_: 0),
-    "stale_calls": ("serfd.testing.virtual_machine.Boot", lambda _, up: last_run.Boot("b", up)),
-    "needless_listings": ("serfd.serf.serf_layer.SerfLayer.resume", lambda *_, **__: None),
-    "misordered_calls": ("serfd.serf.event_order.EventOrder._is_due", lambda *_: True),
+    "doubled_calls": {"serfd.host.journals.may_run": lambda *_: True},
+    "vanished_events": {"serfd.host.journals.list_left_over": lambda *_: 0},
+    "stale_calls": {"serfd.testing.virtual_machine.Boot": lambda _, up: last_run.Boot("b", up)},
+    "needless_listings": {"serfd.serf.serf_layer.SerfLayer.resume": lambda *_, **__: None},
+    "misordered_calls": {
+        "serfd.serf.event_order.EventOrder._is_due": lambda *_: True,
+        "serfd.serf.push_pull.itemgetter": lambda _: lambda slot: -slot[0],
+    },
 }
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize("judge", FAULTS)
 def test_each_judge_finds_a_planted_fault(judge, monkeypatch):
-    monkeypatch.setattr(*FAULTS[judge])
+    for target, stand_in in FAULTS[judge].items():
+        monkeypatch.setattr(target, stand_in)
     found = (violation.judge for seed in range(1, 60) for violation in DefaultStory(seed).play())
     assert judge in found
