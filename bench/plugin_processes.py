@@ -134,9 +134,15 @@ def main() -> int:
     os.chdir(tempfile.gettempdir())
     ctypes.CDLL(None).prctl(SET_SUBREAPER, 1, 0, 0, 0)
     runs: dict[Path, list[list[float]]] = {given.earlier: [], BIN: []}
-    for pair in range(given.pairs):
-        for programs in reversed(runs) if pair % 2 else runs:
-            runs[programs].append(list(measure(programs, given.idle)))
+    with tempfile.TemporaryDirectory() as bytecode:
+        # An installation without bytecode would compile serfd in each process.
+        os.environ["PYTHONPYCACHEPREFIX"] = bytecode
+        os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+        for programs in runs:
+            list(measure(programs, idle=0.1))
+        for pair in range(given.pairs):
+            for programs in reversed(runs) if pair % 2 else runs:
+                runs[programs].append(list(measure(programs, given.idle)))
     print("| what | earlier | current | ratio (range) | goal |\n|---|---:|---:|---:|---:|")
     has_missed = False
     for index, (what, goal) in enumerate(GOALS.items()):

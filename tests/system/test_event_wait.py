@@ -87,15 +87,15 @@ def test_a_reload_applies_share_stderr(pair, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_run_is_unknown_when_the_process_that_follows_it_ends(pair, tmp_path):
+def test_a_runs_outcome_outlasts_the_process_that_follows_it(pair, tmp_path):
     first, second = pair
     (tmp_path / "hold.v1").touch()
     with begin_wait(first, "deploy", "v1", stdout=subprocess.PIPE) as client:
         until("the script runs", (tmp_path / "began.n2").exists)
         edit_and_reload(second, tmp_path / "n2.toml", "own_process = true", "own_process = false")
         (tmp_path / "hold.v1").unlink()
-        assert "unknown  the plugin's process ended" in client.communicate()[0]
-    assert client.returncode == 1  # no other handler has succeeded
+        assert re.search(r"^n2 +script +handled$", client.communicate()[0], re.M)
+    assert client.returncode == 0
 
 
 @pytest.mark.slow

@@ -297,6 +297,7 @@ def test_without_the_tls_extra_the_error_says_how_to_install_it(tmp_path, author
 
 # The cost of TLS, which a daemon without TLS does not pay.
 
+IN_DAEMON = {"own_process": False}
 LOADED = """
 import sys
 from pathlib import Path
@@ -310,7 +311,7 @@ class Plugin:
 @pytest.mark.parametrize("is_encrypted", [False, True])
 def test_only_a_daemon_with_tls_loads_pyopenssl(tmp_path, authority, is_encrypted):
     (tmp_path / "loaded.py").write_text(LOADED)
-    config = {"bind": "127.0.0.1:0", "plugin_dirs": ["."], "plugins": {"loaded": {}}}
+    config = {"bind": "127.0.0.1:0", "plugin_dirs": ["."], "plugins": {"loaded": IN_DAEMON}}
     if is_encrypted:
         config["rpc_tls"] = rpc_tls(authority)
     (tmp_path / "serfd.toml").write_text(toml(config))
@@ -323,7 +324,7 @@ def test_only_a_daemon_with_tls_loads_pyopenssl(tmp_path, authority, is_encrypte
 
 def test_a_daemon_does_not_import_what_it_does_not_use(tmp_path):
     (tmp_path / "loaded.py").write_text(LOADED)
-    config = {"bind": "127.0.0.1:0", "plugin_dirs": ["."], "plugins": {"loaded": {}}}
+    config = {"bind": "127.0.0.1:0", "plugin_dirs": ["."], "plugins": {"loaded": IN_DAEMON}}
     (tmp_path / "serfd.toml").write_text(toml(config))
     assert run(SERFD, "--check", "--config=serfd.toml", cwd=tmp_path).returncode == 0
     loaded = set((tmp_path / "loaded").read_text().split())
@@ -344,7 +345,7 @@ def test_a_plugin_can_still_use_pyopenssl(tmp_path):
         "from twisted.internet.endpoints import wrapClientTLS\n"
         "from twisted.internet.ssl import optionsForClientTLS\n" + LOADED
     )
-    config = {"bind": "127.0.0.1:0", "plugin_dirs": ["."], "plugins": {"loaded": {}}}
+    config = {"bind": "127.0.0.1:0", "plugin_dirs": ["."], "plugins": {"loaded": IN_DAEMON}}
     (tmp_path / "serfd.toml").write_text(toml(config))
     done = run(SERFD, "--check", "--config=serfd.toml", cwd=tmp_path)
     assert done.returncode == 0, done.stderr

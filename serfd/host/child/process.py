@@ -87,10 +87,12 @@ class ChildProcess:
         self._messages = self.bridge.codec.unpacker()
         reactor.addReader(self._up)
 
-    def memory(self) -> int | None:
-        """Return the resident bytes, or None if the process has ended."""
-        if self._process.poll() is not None:
-            return None
+    def has_exited(self) -> bool:
+        """Whether the process has ended."""
+        return self._process.poll() is not None
+
+    def memory(self) -> int:
+        """Return the resident bytes."""
         with suppress(OSError), open(f"/proc/{self.pid}/statm", "rb") as file:
             return int(file.read().split()[1]) * os.sysconf("SC_PAGESIZE")
         return 0
