@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 import pytest
 
-from serfd.serf.keyring_queries import NOT_SAVED
 from tests.system.processes import (
     SERFCTL,
     AgentProcess,
@@ -209,18 +208,16 @@ def test_serfctl_shows_the_status_of_either_kind_of_agent(trio, kind):
 
 @BOTH_KINDS
 @pytest.mark.parametrize("tool", TOOLS)
-def test_either_tool_changes_keys_on_all_members(agents, tool, kind):
+def test_either_tool_changes_keys_on_all_members(agents, tmp_path, tool, kind):
+    stores_keys = {"serfd": {"state_dir": str(tmp_path / "state")}}
     old, new = (base64.b64encode(bytes([n]) * 32).decode() for n in (1, 2))
-    agents.cluster({"n-real": "serf", "n-ours": "serfd"}, f"-encrypt={old}")
+    agents.cluster({"n-real": "serf", "n-ours": "serfd"}, f"-encrypt={old}", configs=stores_keys)
     agent = next(agent for agent in agents.all if agent.kind == kind)
 
     def printed(*words: str) -> list[str]:
         answer = ask(tool, agent, "keys", *words)
         assert answer.code == 0, answer.output
-        lines = answer.output.splitlines()
-        if tool == "serfctl" and words != ("-list",):
-            lines.remove(f"warning:  n-ours  {NOT_SAVED}")
-        return lines
+        return answer.output.splitlines()
 
     listing = ["==> Asking all members for installed keys..."]
     listing += ["==> Keys gathered, listing cluster keys...", ""]
