@@ -88,4 +88,4 @@ async def user_event(agent):
     assert agent.exit_code() == 0
     names = [path.name for path in state.iterdir()]
     assert len(names) >= 4
-    assert [name for name in names if "." not in name] == []
+    assert [name for name in names if "." not in name] == ["filler"]  # the plugin's own
