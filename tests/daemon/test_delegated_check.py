@@ -88,7 +88,7 @@ def test_without_credentials_the_check_runs_by_itself(agents, tmp_path, runtime)
 
 @pytest.mark.slow
 def test_a_check_that_crashes_fails_the_reload(unit):
-    unit.plugin.write_text(f"{PLUGIN}os.kill(os.getpid(), signal.SIGKILL)")
+    unit.plugin.write_text(f"{PLUGIN}os.kill(os.getppid(), signal.SIGKILL)")  # the check
     status, output = unit.check()
     assert (status, "signal: killed" in output) == (EXIT_CANNOT, True)
     unit.refuses_a_reload("crashed or timed out")
