@@ -137,7 +137,11 @@ BOTH_KINDS = pytest.mark.parametrize("kind", ["serf", "serfd"])
     ],
     ids=lambda words: " ".join(words)[:40],
 )
-def test_both_tools_print_the_same_about_an_agent(trio, kind, words):
+def test_both_tools_print_the_same_about_an_agent(trio, kind, words, tmp_path, monkeypatch):
+    if words[0] in ("event", "query"):  # only a link named `serf` has Serf's defaults for these
+        link = tmp_path / "serf"
+        link.symlink_to(SERFCTL)
+        monkeypatch.setitem(TOOLS, "serfctl", str(link))
     real, ours = (ask(tool, trio[kind], *words) for tool in ("serf", "serfctl"))
     assert ours.code == real.code
     if real.code == 0:
