@@ -17,7 +17,7 @@ def test_a_cluster_that_is_well_has_no_outage_and_tells_no_follower(shop):
     shop.cluster.update_tags("n2", load="3")
     assert (shop.down(), shop.follower("n1").lists) == (set(), [])
     lines, _, strict = shop.status()
-    assert (lines[0], strict) == ("Cluster: no problems; 4 of 4 members answered", [])
+    assert (lines[0], strict) == ("Cluster: 1 warning(s); 4 of 4 members answered", [])
 
 
 def test_a_service_is_down_while_no_instance_is_healthy_and_one_is_critical(shop):

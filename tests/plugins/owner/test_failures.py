@@ -146,6 +146,7 @@ def test_two_pairs_have_an_alert_each_for_resources_with_one_name(serf_cluster, 
         for node in pair:
             cluster.update_tags(node, role=role)
         db = {"unit": "db.service", "tags": {"role": role}, "prefer": pair, "settle": "0s"}
+        db["give_up_after"] = "0s"
         cluster.load(hosts.plugin, "owner", on=pair, things={"db": db})
         cluster.run(105)
     assert firing() == [ALERT | {"member": "n1"}, ALERT | {"member": "n3"}]
@@ -203,9 +204,9 @@ def test_a_member_that_was_paused_lists_its_warning_only_if_that_is_true(serf_cl
     assert listed[-1] is any(listed) is not has_worked
 
 
-def test_a_unit_that_keeps_crashing_is_a_warning_and_is_left_alone(hosts):
+def test_a_unit_that_keeps_crashing_is_a_warning_and_stays_if_told_to(hosts):
     hosts.units["db"] = crashes
-    hosts.load(db={"give_up_after": "10s"})
+    hosts.load(db={"give_up_after": "0s"})
     hosts.cluster.run(200)
     assert [it.cause for it in hosts.warnings()] == [
         "owner db is held, but its unit db.service keeps crashing"
@@ -272,7 +273,7 @@ def test_the_report_of_an_older_holder_says_that_the_resource_works():
 
 def test_a_start_is_repeated_ever_less_often_after_systemd_has_given_up(hosts):
     hosts.units["db"] = hits_its_limit
-    hosts.load(db={})
+    hosts.load(db={"give_up_after": "0s"})
     hosts.cluster.run(200)
     times = [at for at, *_ in hosts.starts]
     assert [round(b - a) for a, b in pairwise(times)] == [10, 1, 2, 4, 8, 16, 32, 60, 60]

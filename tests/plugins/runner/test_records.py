@@ -113,7 +113,9 @@ def test_the_member_that_was_asked_over_http_gives_the_result_on_all(site):
     posted = site.agent("n2").as_task(runner._pass_on(site.request(1), "ci"))
     with site.cluster.errors_allowed():
         site.cluster.run(25)
-    found = site.agent("n2").as_task(runner._result(json.loads(posted.result.body)["id"]))
+    found = site.agent("n2").as_task(
+        runner._result(json.loads(posted.result.body)["id"], with_output=True)
+    )
     site.cluster.run(1)
     found = json.loads(found.result.body)
     deploy = found["deploy"]
