@@ -21,7 +21,7 @@ def test_the_printed_command_sets_up_a_further_machine(run, tmp_path, monkeypatc
     _, out, _ = run("init", f"-dir={tmp_path}", "-format=json")
     first = load([tmp_path])
     assert (first.bind, first.retry_join, first.own_process) == ("10.9.0.0/24", [], True)
-    assert first.resync_members
+    assert first.resync_members == "auto"  # `true` would repeat a pager that fails
     assert first.remote_maint
     assert first.drop_in_dir == str(tmp_path / "plugins.d")
     assert (tmp_path / "plugins.d").stat().st_mode & 0o777 == 0o755
