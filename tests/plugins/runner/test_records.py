@@ -162,6 +162,8 @@ def test_a_missed_deploy_is_a_problem_until_the_member_has_caught_up(site):
 @pytest.mark.slow
 def test_a_member_that_was_down_catches_up_and_never_serves_the_old_version(site):
     site = site(converge=True)
+    # Like the bundled plugin, which stores no events, so that the kit keeps no snapshot for it.
+    site.cluster.reload("runner", on="n4", secret=SECRET, jobs=site.jobs, durable=False)
     site.miss("n4")
     seen = set()
     site.agent("n1").follow_services(lambda _: seen.update(site.served().values()))
