@@ -138,7 +138,9 @@ def wait_for(condition):
 
 
 @pytest.mark.slow
-def test_the_members_are_requested_again_only_after_a_change():
+def test_the_members_are_requested_again_only_after_a_change(monkeypatch):
+    monkeypatch.setattr("serfd.ctl.commands.top.MEMBERS_PAUSE", 0)  # it grows with the load
+
     def members(seq, *names):
         return reply(seq, "", {"Members": [*map(member_map, names)]})
 
