@@ -7,10 +7,10 @@ WITHHELD: Final = "the error is shown to root, and to users with the right 'read
 
 _KINDS_WITHOUT_PAYLOADS: Final = frozenset({
     "access", "address", "bug", "catalog", "check", "clock", "container", "delay", "disk", "engine",
-    "fail_after", "file", "flapping", "format", "isolated", "join", "key", "label", "left",
-    "loopback", "loss", "member", "mtu", "owner", "packages", "quorum", "recursor", "reload",
-    "restart", "return", "seed", "settings", "silent", "slow", "stall", "suspected", "tags", "tcp",
-    "udp", "unreachable", "view",
+    "expected", "fail_after", "file", "flapping", "format", "instance", "isolated", "join", "key",
+    "label", "left", "loopback", "loss", "member", "mtu", "owner", "packages", "quorum", "recursor",
+    "reload", "restart", "return", "seed", "service", "settings", "silent", "slow", "stall",
+    "suspected", "tags", "tcp", "udp", "unreachable", "view",
 })  # fmt: skip
 """The kinds of problems that no handler of events reports. A plugin may invent any other kind."""
 
