@@ -120,7 +120,9 @@ def test_prometheus_scrapes_a_cluster_in_which_a_member_fails(
         assert "isolated" in json.loads(body)["reason"]
 
 
-def test_members_that_fail_or_are_in_maintenance_stay_targets(serf_cluster, tmp_path: Path) -> None:
+def test_a_failed_member_stays_a_target_unlike_one_in_maintenance(
+    serf_cluster, tmp_path: Path
+) -> None:
     file = tmp_path / "targets.json"
     cluster = serf_cluster(4)
     cluster.load("prometheus_sd", **TARGETS | {"target": file})
@@ -128,7 +130,7 @@ def test_members_that_fail_or_are_in_maintenance_stay_targets(serf_cluster, tmp_
     cluster.update_tags("n3", health="maint")
     port = SETTINGS["plugins"]["metrics"]["listen"].rpartition(":")[2]
     ports = [group["targets"][0].rpartition(":")[2] for group in json.loads(file.read_text())]
-    assert ports == [port] * 4
+    assert ports == [port] * 3
 
 
 def test_a_port_in_use_is_logged_and_tried_again(agents: Agents, tmp_path: Path) -> None:

@@ -172,6 +172,7 @@ def test_the_history_survives_a_kill(agents, tmp_path):
     agent.kill()
     agent.restart()
     argv = [SERFCTL, "history", "n1", "-since=1h", f"-rpc-addr={agent.rpc_addr}"]
-    started, changed, again = subprocess.check_output(argv, text=True).splitlines()
+    started, changed, again, restored = subprocess.check_output(argv, text=True).splitlines()
     assert changed.endswith("n1  tag role=web\\n added")
+    assert restored.endswith("n1  tag role=web\\n added")  # a client's tag outlasts the restart
     assert started.split()[-1] == again.split()[-1] == "started"
