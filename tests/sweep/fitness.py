@@ -12,6 +12,8 @@ REST = 60.0
 """Seconds for which a machine is unfit after it has given up a start."""
 CALM = 15.0
 """Seconds after a fault from which these audits judge."""
+DEFAULT_GIVE_UP = 60.0
+"""Seconds after which a holder gives up a failing start, if the plan sets no `give_up_after`."""
 HAND_OVER = 3.0
 """Seconds in which a holder has heard that another candidate is fit, and has let go."""
 
@@ -22,7 +24,7 @@ class Fitness:
     def __init__(self, fleet, truth):
         self._fleet, self._plan, self._truth = fleet, fleet.plan, truth
         self._failing = list(self._failing_requirements()) if self._plan.requires else []
-        self._given_up = list(self._failing_starts()) if self._plan.give_up_after else []
+        self._given_up = list(self._failing_starts())
 
     def may_be_unfit(self, key, since, until):
         """Whether a machine was unfit at any moment of this time, or others may have thought so."""
@@ -124,10 +126,11 @@ class Fitness:
 
     def _failing_starts(self):
         """Yield the times from `give_up_after` until a start succeeds or the holding ends."""
+        give_up_after = self._plan.give_up_after or DEFAULT_GIVE_UP
         for held in self._fleet.holdings:
             starts = held.runs(self._fleet.programs, "gained")
             if failed := [one for one in starts if one.has_failed]:
-                since = max(failed[0].until, failed[0].since + self._plan.give_up_after)
+                since = max(failed[0].until, failed[0].since + give_up_after)
                 later = starts[starts.index(failed[0]) :]
                 ends = [one.until for one in later if not one.has_failed]
                 if since - REACTION < (until := min([held.until, *ends])):

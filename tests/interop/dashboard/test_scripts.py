@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.interop.dashboard.pages import Dashboard
+from tests.interop.dashboard.pages import Dashboard, log_in
 from tests.system.processes import LOCAL, SERFCTL, Agents, run
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
@@ -44,6 +44,8 @@ def test_a_skipped_event_leaves_no_problem(dashboard: Dashboard, agents: Agents)
     address = f"-rpc-addr={web.rpc_addr}"
     assert run(SERFCTL, "event", address, "-wait", "deploy", "v2").returncode == 1
     page = dashboard.open("problems")
+    expect(page.get_by_role("region", name="Problems")).to_contain_text("script exit has a problem")
+    log_in(page, "read")  # the error could quote a payload
     expect(page.get_by_role("region", name="Problems")).to_contain_text("the event 'deploy'")
     assert run(SERFCTL, "deliveries", address, "-skip=all", "rollout").returncode == 0
     expect(page.locator("h1")).to_have_text("No problems")
