@@ -57,7 +57,7 @@ def test_stopping_one_service_removes_exactly_that_instance_everywhere(agents, t
     plugins = {
         "haproxy": balancer.settings(),
         "dns": {"listen": f"127.0.0.1:{dns}"},
-        "prometheus_sd": {"target": f"{tmp_path}/targets.json"},
+        "prometheus_sd": {"target": f"{tmp_path}/targets.json", "exclude": ["health=critical"]},
     }
     (tmp_path / "haproxy.j2").write_text(HAPROXY.replace("PORT", str(balancer.port)))
     for host in HOSTS:

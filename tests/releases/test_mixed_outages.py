@@ -43,10 +43,12 @@ def test_the_last_release_counts_towards_an_expectation_and_shows_it(agents, sta
     old.join(new)
     with connect(old.rpc_addr) as client:
         client.register("web", port=80)
-    until_is(
-        "what the last release shows",
-        lambda: [(it["cause"], it["is_outage"]) for it in status_of(old)["problems"]],
-        [("db has no healthy instance", True), ("web has 1 of 2 expected instances", False)],
-        limit=STARTING_TIME + LIMIT,
-    )
+
+    def shown():
+        status = status_of(old)
+        down = [outage["service"] for outage in status.get("outages", ())]
+        return down, [problem["cause"] for problem in status["problems"]]
+
+    expected = ["db"], ["web has 1 of 2 expected instances"]
+    until_is("what the last release shows", shown, expected, limit=STARTING_TIME + LIMIT)
     assert serfctl(old, "status -all -strict").returncode == 1
