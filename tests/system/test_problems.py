@@ -80,7 +80,9 @@ def test_strict_fails_for_a_member_that_is_only_remembered_until_it_is_given_up(
     def run(*words):
         return main([*words, f"-rpc-addr={first.rpc_addr}"]), *capsys.readouterr()
 
-    first = agents.start("serfd", "a", LOCAL, config={"state_dir": str(tmp_path / "state")})
+    # With a snapshot, a member that finds none of its peers could not tell what is down.
+    config = {"state_dir": str(tmp_path / "state"), "snapshot_path": ""}
+    first = agents.start("serfd", "a", LOCAL, config=config)
     other = agents.start("serfd", "b", LOCAL, config={"services": {"shop": {"port": 80}}})
     first.join(other)
     stored = tmp_path / "state/members.json"
