@@ -77,18 +77,22 @@ class Withdrawals:
     deploy tries to repair the service.
     """
 
-    def __init__(
-        self, agent: Agent, jobs: Mapping[str, Job], explain: Callable[[Withdrawal], Explanation]
-    ) -> None:
-        """`explain(withdrawal)` returns why a failed deploy has left that withdrawal."""
+    def __init__(self, agent: Agent, jobs: Mapping[str, Job]) -> None:
         self._agent = agent
-        self._explain = explain
         self._service_by_job = {name: job.drain.lower() for name, job in jobs.items() if job.drain}
         self._problems = ProblemSet(agent.report_problem)
         self._left_by_failures: dict[tuple[str, str], tuple[Withdrawal, Explanation]] = {}
         """By scope, the withdrawals of failed deploys that are listed as problems, and why."""
         self._broken: set[str] = set()
         """The services whose instances here are critical or gone, or were so before a deploy."""
+
+    def start(self, explain: Callable[[Withdrawal], Explanation]) -> None:
+        """Keep the problems and tags up to date from now on.
+
+        `explain(withdrawal)` returns why a failed deploy has left that withdrawal.
+        """
+        agent = self._agent
+        self._explain = explain
         # `make_known` runs whenever a withdrawal or this member changes; `close` ends the former.
         self.close = agent.registry.follow_withdrawals(self.make_known)
         agent.watch(lambda member: member.name == agent.name, self.make_known, trusted=False)

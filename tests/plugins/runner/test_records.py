@@ -162,8 +162,6 @@ def test_a_missed_deploy_is_a_problem_until_the_member_has_caught_up(site):
 @pytest.mark.slow
 def test_a_member_that_was_down_catches_up_and_never_serves_the_old_version(site):
     site = site(converge=True)
-    # Like the bundled plugin, which stores no events, so that the kit keeps no snapshot for it.
-    site.cluster.reload("runner", on="n4", secret=SECRET, jobs=site.jobs, durable=False)
     site.miss("n4")
     seen = set()
     site.agent("n1").follow_services(lambda _: seen.update(site.served().values()))
@@ -173,6 +171,20 @@ def test_a_member_that_was_down_catches_up_and_never_serves_the_old_version(site
     assert (site.served(), site.problems("n4")) == (dict.fromkeys(site.webs, 2), [])
     site.cluster.run(2 * EXCHANGE_INTERVAL)
     assert site.listing().services[0].deploys[0].catch_ups["n4"].step == "done"
+
+
+@pytest.mark.slow
+def test_a_runner_that_cannot_start_leaves_no_hold_behind(site):
+    site = site(converge=True)
+    site.deploy(1)
+    requests = site.cluster.plugin("runner", on="n4")._agent.state_dir / "requests.json"
+    site.cluster.fail("n4")
+    requests.write_text("damaged")
+    with site.cluster.errors_allowed():
+        site.cluster.restart("n4")
+        site.cluster.run(2 * HOLD_TIME)
+    assert "is damaged" in site.cluster.log
+    assert site.served() == dict.fromkeys(site.webs, 1)
 
 
 @pytest.mark.slow
