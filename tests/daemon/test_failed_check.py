@@ -66,6 +66,8 @@ def check_with(code, folder):
     (folder / "plugins").mkdir()
     (folder / "plugins" / "a.py").write_text(f"import os, signal, threading\n{code}\n")
     argv = [*command_of("serfd"), "--check", "--bind=127.0.0.1", f"--drop-in-dir={folder}/plugins"]
+    (folder / "serfd.toml").write_text("own_process = false")  # so that the check itself suffers
+    argv.append(f"--config={folder}/serfd.toml")
     no_core = partial(resource.setrlimit, resource.RLIMIT_CORE, (0, 0))
     return subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, preexec_fn=no_core)
 
