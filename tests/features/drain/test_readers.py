@@ -59,11 +59,10 @@ def test_a_drain_asks_only_the_readers_of_its_service(site):
     other = web.cluster.load(Balancer, on="n4", service="db", seconds=1000)
     web.cluster.load(Balancer, on="n5", service="")
     web.cluster.load(Operator, on=web.cluster.names[2:])
-    others = web.cluster.plugin("operator", on=web.cluster.names[1:])
     assert web.drain("n1").result(within=1).confirmed == ("n3", "n5")
     assert not other.applied
     # A daemon makes its `drains` at the first question.
-    asked = {each.agent.name for each in others if "drains" in vars(each.agent._agent)}
+    asked = {it for it in web.cluster.names[1:] if "drains" in vars(web.cluster._agent_of(it))}
     assert asked == {"n2", "n3", "n5"}
 
 
