@@ -383,9 +383,10 @@ class Threaded:
 def test_a_thread_that_has_timed_out_delays_the_next_call_even_after_a_reload(web):
     Threaded.threads = threads = []
     with web.errors_allowed():
-        web.load(Threaded, on=["n1"])
+        # In a plugin's own process, the thread would end with that process.
+        web.load(Threaded, on=["n1"], own_process=False)
         web.unload("threaded")
-        web.load(Threaded, on=["n1"])
+        web.load(Threaded, on=["n1"], own_process=False)
         web.run(100)
         assert len(threads) == 1
         threads[0][1].callback(None)
