@@ -413,7 +413,9 @@ def reports(process: Process, *, coalesced: bool = False) -> str | None:
 def undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | None:
     """A user event that one node delivered reaches all that had joined when it was sent.
 
-    `sent`: when the events were sent, by their names. Holds once all have exchanged states.
+    `sent`: when the events were sent, by their names. Holds once all have exchanged states. A node
+    that has restarted may report an event as missed instead: it cannot tell one from beyond a
+    partition from one of its outage.
     """
     heard = {
         process: {e.name for _, e in process.events if isinstance(e, UserEvent)}
@@ -423,7 +425,7 @@ def undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | 
     if known - sent.keys():
         return f"nobody sent the event {min(known - sent.keys())!r}"
     for process, names in heard.items():
-        for name in sorted(known - names):
+        for name in sorted(known - names - {event.name for event in process.missed}):
             if process.joined_at < sent[name]:
                 return f"{process.key} has not delivered {name!r}, sent at {sent[name]:.3f} s"
     return None

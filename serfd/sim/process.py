@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import Any, NamedTuple
 
 from serfd.effects import Address, Command, StreamId
-from serfd.events import Event
+from serfd.events import Event, UserEvent
 from serfd.serf.node import Node
 from serfd.wire.sealing import Keyring
 from serfd.wire.swim_messages import HAS_LABEL
@@ -106,8 +106,8 @@ class Process:
 
     __slots__ = (
         "addr", "address", "backlog", "end", "ended_at", "events", "incarnation", "is_joining",
-        "is_sealed", "joined_at", "key", "keyring", "label", "listeners", "machine", "node",
-        "number", "score_max", "sockets", "started_at", "suspects", "wake_at",
+        "is_sealed", "joined_at", "key", "keyring", "label", "listeners", "machine", "missed",
+        "node", "number", "score_max", "sockets", "started_at", "suspects", "wake_at",
     )  # fmt: skip
 
     def __init__(
@@ -145,6 +145,9 @@ class Process:
         self.backlog: list[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
         """The inputs that wait while the process is paused, as calls; None while it is not."""
         self.sockets: dict[StreamId, Socket] = {}
+        self.missed: deque[UserEvent] = deque(maxlen=EVENTS_MAX)
+        """The events that the node has reported as missed during its outage, and not emitted."""
+        node.layer.event_receiver.notify_missed = self.missed.extend
         self.events: deque[tuple[float, Event]] = deque(maxlen=EVENTS_MAX)
         self.listeners: list[Callable[[Event], object]] = []
         """Called with each event when it happens."""
