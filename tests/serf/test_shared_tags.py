@@ -20,7 +20,7 @@ def forget_the_simulators_records(cluster):
 @pytest.mark.slow
 def test_outdated_tags_are_freed_with_the_services_that_they_imply(serf_cluster):
     cluster = serf_cluster(2)
-    agent = cluster.load(Idle).agent
+    agent = cluster.load(Idle, own_process=False).agent
     seen = []
     for number in range(1, 60):
         cluster.update_tags("n2", role="web", port=str(number))
