@@ -602,8 +602,9 @@ def test_after_a_crash_at_any_step_the_file_is_whole_and_after_a_kill_it_is_relo
     before, after = tmp_path / "before", tmp_path / "after"
     before.mkdir()
     after.mkdir()
+    cluster = serf_cluster(1)  # its start writes to its own state_dir
     with recorded(before) as disk:
-        one = Generated(serf_cluster(1), before, reload=RELOAD)
+        one = Generated(cluster, before, reload=RELOAD)
         one.start()
         disk.promise("reloaded")
         one.programs.one().done.callback(exited())
