@@ -8,9 +8,11 @@ import logging
 import os
 from pathlib import Path
 
+from serfd.agent.running_node import RunningNode
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.storage.atomic_file import write_atomically
+from serfd.storage.state_file import StateFile
 
 FILE = "encrypted.json"
 _CONTENT = b'{"version":1}'
@@ -29,8 +31,8 @@ def refuse_lost_key(config: Config, state_dir: str) -> None:
         )
 
 
-def update(config: Config) -> None:
-    """Leave or delete the mark. If that fails, the daemon starts anyway."""
+def update(config: Config, node: RunningNode) -> None:
+    """Leave or delete the mark. On a full disk the daemon starts anyway, and leaves it later."""
     if not config.state_dir or not config.has_key:
         return
     mark = Path(config.state_dir, FILE)
@@ -42,3 +44,6 @@ def update(config: Config) -> None:
             write_atomically(mark, _CONTENT)
     except OSError as error:
         _log.warning("Cannot update %s: %s", mark, error.strerror)
+        if config.encrypt_verify_outgoing:
+            retrying = StateFile(mark, lambda: _CONTENT, node.in_thread, node.reactor, encode=bytes)
+            retrying.save_soon()
