@@ -47,6 +47,14 @@ def test_the_output_is_the_same_configuration(printed, tmp_path):
     assert load(["b.toml"]) == load(["a.toml"])
 
 
+def test_the_output_keeps_each_default_that_is_decided_at_the_start(printed, tmp_path):
+    output = printed("")
+    automatic = {key for key, value in tomllib.loads(output).items() if value == "auto"}
+    assert automatic >= {"cidrs_allowed", "rpc_anonymous", "replay_on_join", "snapshot_path"}
+    (tmp_path / "b.toml").write_text(output)
+    assert load(["b.toml"]) == load(["a.toml"])
+
+
 def test_each_line_names_its_source(printed, monkeypatch):
     monkeypatch.setenv("STATE_DIRECTORY", "/a:/b")
     text = "node_name = 'a'\nstart_join = ['a']\ntags.a = '1'\ngossip.gossip_nodes = 7"
