@@ -13,7 +13,6 @@ from typing import Any, TypeAlias
 from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
-from serfd.storage.disk_deadline import WRITE_TIME_MAX as WRITE_TIME_MAX
 from serfd.storage.disk_deadline import DiskDeadline
 from serfd.storage.patience import Patience
 

@@ -10,8 +10,8 @@ from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import Clock
 
 from serfd.errors import ConfigError
+from serfd.storage.disk_deadline import WRITE_TIME_MAX
 from serfd.storage.keyring_file import RETRY_AFTER, KeyringFile, RotatedKeys, load_keyring
-from serfd.storage.writer import WRITE_TIME_MAX
 from serfd.user_files import SIZE_MAX
 
 A, B = bytes(16), bytes(range(32))

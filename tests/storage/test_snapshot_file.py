@@ -25,9 +25,9 @@ from serfd.errors import ConfigError
 from serfd.logs.formats import details_of
 from serfd.metrics import Metrics
 from serfd.serf.snapshot import Snapshot, replay
+from serfd.storage.disk_deadline import WRITE_TIME_MAX
 from serfd.storage.line_file import SIZE_MAX, LineFile
 from serfd.storage.snapshot_file import FLUSH_WITHIN, RETRY_AFTER, SnapshotFile
-from serfd.storage.writer import WRITE_TIME_MAX
 from tests.storage.threads import Threads
 from tests.system.processes import free_port
 

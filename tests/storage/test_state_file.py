@@ -7,8 +7,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from serfd.errors import NotStored
+from serfd.storage.disk_deadline import WRITE_TIME_MAX
 from serfd.storage.state_file import RETRY, StateFile
-from serfd.storage.writer import WRITE_TIME_MAX
 from tests.agent.outcomes import outcome
 
 

@@ -27,11 +27,9 @@ class LastProvisions:
         path: Path | None,
         provisions: Provisions,
         admit: Callable[[], None],
-        member_ip: Callable[[], str],
     ) -> None:
         """Give `provisions` the earlier instances. `admit` is called when they have expired."""
         self._provisions = provisions
-        self._member_ip = member_ip
         self._admit = admit
         self._results = LastResults(node, path, dict[str, ProvidedInstance])
         earlier = self._results.earlier()
@@ -47,11 +45,7 @@ class LastProvisions:
     def provided(self, plugin: str) -> None:
         """Note that a plugin has provided its instances, and store those that were admitted."""
         self._plugins_yet_to_provide.discard(plugin)
-        self.store()
-
-    def store(self) -> None:
-        """Store the admitted instances, with the node's current address in their checks' URLs."""
-        lasting = self._provisions.outlasting_restart(self._member_ip())
+        lasting = self._provisions.outlasting_restart()
         self._ever_had_instances |= bool(lasting)
         self._results.store_for_next_run(lasting)
 

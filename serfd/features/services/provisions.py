@@ -11,7 +11,6 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from serfd.config.checks import has_only_path
 from serfd.config.durations import Seconds
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
@@ -153,18 +152,13 @@ class Provisions:
         found = {key[1]: self._entries[key].provided.identity for key in self._admitted}
         return {instance: identity for instance, identity in found.items() if identity}
 
-    def outlasting_restart(self, member_ip: str) -> dict[str, dict[str, ProvidedInstance]]:
-        """Return the admitted instances that outlast a restart, by plugin and id.
-
-        A check that has only a path is stored with its full URL.
-        """
+    def outlasting_restart(self) -> dict[str, dict[str, ProvidedInstance]]:
+        """Return the admitted instances that outlast a restart, by plugin and id."""
         found: dict[str, dict[str, ProvidedInstance]] = {}
-        for (plugin, instance), definitions in self._admitted.items():
+        for plugin, instance in self._admitted:
             provided = self._entries[plugin, instance].provided
             if provided.outlasts_restart:
-                found.setdefault(plugin, {})[instance] = _with_urls(
-                    provided, definitions.with_urls(member_ip)
-                )
+                found.setdefault(plugin, {})[instance] = provided
         return found
 
     def plugins(self) -> set[str]:
@@ -236,32 +230,6 @@ class Provisions:
 
 def _verdict_id(plugin: str, instance: str) -> str:
     return f"{plugin}:{instance}"
-
-
-def _with_urls(provided: ProvidedInstance, definitions: Definitions) -> ProvidedInstance:
-    """Return `provided` with the URLs that its checks request according to `definitions`."""
-    checks = [
-        definition
-        for definition in definitions.checks.values()
-        if has_only_path(definition.settings)
-    ]
-    url_by_path = {definition.settings.http: definition.plan.check.http for definition in checks}
-    if not url_by_path:
-        return provided
-
-    def with_url(check: Any) -> Any:
-        has_path = isinstance(check, Mapping) and check.get("http") in url_by_path
-        return {**check, "http": url_by_path[check["http"]]} if has_path else check
-
-    table = dict(provided.table)
-    if "check" in table:
-        table["check"] = with_url(table["check"])
-    several = table.get("checks")
-    if isinstance(several, Mapping):
-        table["checks"] = {name: with_url(check) for name, check in several.items()}
-    elif several:
-        table["checks"] = [with_url(check) for check in several]
-    return msgspec.structs.replace(provided, table=table)
 
 
 def _united(parts: Iterable[Definitions]) -> Definitions:

@@ -45,15 +45,13 @@ class Registrations:
         self._last_checked_for_room = self.instances
         """Kept because these instances are usually taken next."""
         # This one has no file; `resume` replaces it.
-        self._last_provisions = LastProvisions(
-            node, None, self.provisions, self._admit_provided, self._member_ip
-        )
+        self._last_provisions = LastProvisions(node, None, self.provisions, self._admit_provided)
 
     def resume(self, state_dir: Path | None) -> None:
         """Read what plugins had provided before a restart of serfd. Call `declare` next."""
         path = None if state_dir is None else state_dir / last_provisions.FILE
         self._last_provisions = LastProvisions(
-            self._node, path, self.provisions, self._admit_provided, self._member_ip
+            self._node, path, self.provisions, self._admit_provided
         )
 
     def stop(self) -> Deferred[Any]:
@@ -64,7 +62,6 @@ class Registrations:
         """Point the checks that have only a path at the node's address, if that has changed."""
         if self._member_ip() != self._ip:
             self._take(self._configured, self.registered)
-            self._last_provisions.store()
 
     # The configuration.
 

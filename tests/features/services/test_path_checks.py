@@ -10,6 +10,7 @@ from serfd.errors import ConfigError
 from serfd.features.checks import check
 from serfd.features.services.definitions import CHECK_SIZE_MAX
 from serfd.features.services.provisions import ProvidedInstance
+from serfd.features.services.registry import Registry
 from tests.plugins.agents import agent_in
 
 PATH = {"http": "/health?deep", "interval": "1s"}
@@ -154,31 +155,11 @@ def provide_lasting(cluster, table):
     assert registry(cluster).provide("mine", {"web": instance}) == {}
 
 
-@pytest.mark.parametrize(
-    "form",
-    [
-        lambda it: {"check": it},
-        lambda it: {"checks": [it, {"ttl": "1h"}]},
-        lambda it: {"checks": {"http": it}, "meta": {"http": PATH["http"]}},
-    ],
-    ids=["one", "list", "named"],
-)
-def test_a_stored_provided_instance_has_the_current_url(cluster, asked, tmp_path, form):
-    table = {"port": 8080, **form(dict(PATH))}
-    provide_lasting(cluster, table)
-    for ip in (cluster.member("n1").ip, "192.0.2.7"):
-        move(cluster, ip)
-        asked()
-        state = json.loads((tmp_path / "last-instances.json").read_text())["state"]
-        with_url = form(PATH | {"http": f"http://{ip}:8080/health?deep"})
-        assert state["healthy"]["mine"]["web"]["table"] == {"port": 8080, **with_url}
-    assert table == {"port": 8080, **form(PATH)}
-
-
-def test_a_provided_instance_takes_its_path_back_after_a_restart(cluster, asked):
+def test_a_stored_path_follows_the_address_after_a_restart(cluster, asked, tmp_path):
     provide_lasting(cluster, WEB)
-    cluster.restart("n1")
-    cluster.agent = agent_in(cluster, "again")
-    provide_lasting(cluster, WEB)
+    registry(cluster).stop()
+    cluster.run(1)
+    cluster.agent._agent.registry = Registry(cluster.agent._agent, lambda *_, **__: None)
+    registry(cluster).start({}, str(tmp_path))
     move(cluster, "192.0.2.7")
     assert asked() == ["192.0.2.7:8080/health?deep"]
