@@ -12,6 +12,7 @@ from .assets import not_modified_or
 from .guarded_stream import guarded
 from .precedence import plugin_comes_first, plugin_name
 from .router import BODY_TYPES, Call, Found, Refused, Route, Router, decoded, options_of
+from .withheld import plugin_answer_for
 
 OPEN = ("/health", "/ready")
 """Paths of health checks, which need not name this server in the header `Host`."""
@@ -135,7 +136,8 @@ class HttpService:
             request, Right.READ if request.method in READING else Right.WRITE
         )
         name = decoded(plugin_name(request))
-        return self._agent.ask_plugin(name, request._replace(user=caller.user))
+        asked = self._agent.ask_plugin(name, request._replace(user=caller.user))
+        return asked.addCallback(lambda answer: plugin_answer_for(caller, request.path, answer))
 
     def _authorized_caller(self, request: HttpRequest, needed: Right) -> Caller:
         """Return the client. Raises Refused if it lacks the right, or the body has another type."""

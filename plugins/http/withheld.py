@@ -1,7 +1,7 @@
 """Hides the texts that may quote a payload, a job's arguments or a program's output.
 
 Any user of the host may read members, services and status. These texts are only for the clients
-that the operator has named, and the error output of scripts only for admins.
+that the operator has named, and the error output of scripts, jobs and resources only for admins.
 """
 
 import re
@@ -10,10 +10,10 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from serfd.hooks import HistoryEntry, PluginStats
+from serfd.hooks import HistoryEntry, HttpAnswer, PluginStats
 from serfd.hooks._bundled import HIDDEN, withhold_errors
 
-from .access import Caller
+from .access import Caller, Right
 from .router import Refused
 
 WITHHELD: Final = "withheld: this needs a token or a named user"
@@ -24,7 +24,9 @@ _PUBLIC_HISTORY: Final = frozenset({
 })  # fmt: skip
 """The kinds of history entries that no handler or job writes. A plugin may invent any other."""
 _SCRIPT_OUTPUT = re.compile(r"\A([^']*[\]:] '.*?': ).*", re.DOTALL)
-"""Matches a line of the log in which the plugin `script` quotes what a script has printed."""
+"""Matches a line of the log that quotes what a script or a resource's command has printed."""
+_RUN = re.compile(r"/v1/[^/]+/runs/[0-9a-f]{16}")
+"""Matches the path at which the plugin `runner`, under any name, shows a run."""
 
 
 def require_name(caller: Caller, what: str) -> None:
@@ -57,6 +59,19 @@ def plugin_for(caller: Caller, plugin: PluginStats) -> PluginStats:
 def history_text_for(caller: Caller, entry: HistoryEntry) -> str:
     """Return the text of an entry in the history as the client gets it."""
     return entry.text if caller.sees_payloads or entry.kind in _PUBLIC_HISTORY else WITHHELD
+
+
+def plugin_answer_for(caller: Caller, path: str, answer: HttpAnswer | None) -> HttpAnswer | None:
+    """Return a plugin's answer as the client gets it. No plugin learns a client's right."""
+    if answer is None or caller.right >= Right.ADMIN or not _RUN.fullmatch(path):
+        return answer
+    try:
+        run = msgspec.json.decode(answer.body, type=dict[str, Any])
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        return answer
+    if "job" not in run or not run.get("stderr"):
+        return answer
+    return answer._replace(body=msgspec.json.encode({**run, "stderr": HIDDEN}))
 
 
 def without_script_output(line: str) -> str:

@@ -39,7 +39,8 @@ async def command_output(
     if result.status == 0 and not result.timed_out:
         return result.stdout
     for line in last_lines(result.stdout + result.stderr):
-        agent.logger.error("%s: %s", name, line)
+        # As with scripts, the plugin `http` shows what follows the quoted name only to admins.
+        agent.logger.error("'%s': %s", name, line)
     how = f"not finished after {timeout:g} s" if result.timed_out else result.status_text
     raise HolderError(f"{shown}: {how}")
 

@@ -68,5 +68,35 @@ def test_what_a_script_prints_is_in_the_log_only_for_admins(cluster):
     assert (b"hunter2" in public, b"<hidden>" in public) == (False, True)
 
 
+def seen_by(cluster, token, *paths):
+    clients = [follow(cluster, path, token=token) for path in paths]
+    cluster.run(5)
+    return b"".join(client.received() for client in clients)
+
+
+EVERYWHERE = ("log", "status", "cluster", "plugins", "history", "resources", "events?history=99")
+FAILING = "printf 'hunter%s' 2 >&2; echo shown; exit 1"
+
+
+def test_what_a_resources_command_prints_is_only_for_admins(cluster):
+    paths = [f"/v1/{path}" for path in (*EVERYWHERE, "owner")]
+    with cluster.errors_allowed():
+        cluster.load("owner", things={"db": {"gained": FAILING, "prefer": ["n1"]}})
+        cluster.run(30)
+        assert b"hunter2" in seen_by(cluster, "admin", *paths)
+        assert b"hunter2" not in seen_by(cluster, "read", *paths)
+
+
+def test_the_error_output_of_a_job_is_only_for_admins(cluster):
+    cluster.load("runner", "jobs", jobs={"a": {"command": ["sh", "-c", FAILING], "unsigned": True}})
+    with cluster.errors_allowed():
+        run = ask(cluster, "POST", "/v1/jobs/run", {"job": "a"}, token="write").json["id"]
+        cluster.run(2)
+    for right, stderr in {"read": "<hidden>", "write": "<hidden>", "admin": "hunter2"}.items():
+        shown = get(cluster, f"/v1/jobs/runs/{run}", token=right)
+        assert (shown["exit"], shown["stdout"], shown["stderr"]) == (1, "shown\n", stderr)
+    assert b"hunter2" not in seen_by(cluster, "read", *(f"/v1/{path}" for path in EVERYWHERE))
+
+
 def test_members_stay_open(cluster):
     assert "n2" in str(get(cluster, "/v1/members"))
