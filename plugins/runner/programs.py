@@ -39,8 +39,6 @@ class Programs:
         self._jobs = jobs
         self._outcomes = outcomes
         self._start = start
-        self._timed_out_units: dict[str, str] = {}
-        """For each job without `drain`, the unit that its last run may have left running."""
         self.kept = KeptRuns(agent, agent.state_dir / "runs", outcomes.set_outputs)
         if any(outcomes[name].failure for name in jobs):
             agent.later(0, self.kept.list_failures)
@@ -126,11 +124,13 @@ class Programs:
 
         Raises BlockingIOError if an earlier run's program or unit has not ended.
         """
-        left = self._timed_out_units.get(run.name)
+        # A deploy asks `running_unit` itself.
+        unit = run.argv[-1] if run.job.unit and not run.job.drain else ""
+        left = self._outcomes[run.name].unit
         # Starting the same unit again is harmless: systemd only waits for it.
-        if left and left != run.argv[-1] and await self._is_at_work(left):
+        if unit and left and left != unit and await self._is_at_work(left):
             raise BlockingIOError(errno.EAGAIN, unit_obstacle(run.job.unit_pattern))
-        self._timed_out_units.pop(run.name, None)
+        self._outcomes.note_unit(run.name, unit)
         agent = self._agent
         timeout = run.job.timeout
         start = self._start or partial(agent.run, pid_file=str(job_file(agent, run.name, "pid")))
@@ -148,8 +148,8 @@ class Programs:
             stderr += f"serfd: {result.status_text}\n"
         if result.timed_out:
             stderr += f"serfd: ended after {timeout:g} s\n"
-            if run.job.unit and not run.job.drain:  # a deploy asks `running_unit` itself
-                self._timed_out_units[run.name] = run.argv[-1]
+        elif result.status >= 0:  # a signal, like the timeout, ends only systemctl
+            self._outcomes.note_unit(run.name, "")
         return EndedRun(
             id=run.id,
             job=run.name,

@@ -84,3 +84,27 @@ def test_a_job_without_drain_starts_no_other_unit_beside_it(site):
     site.program.running.clear()
     run(site, "deploy", 4)
     assert ("n2", "deploy@4-web.service") in site.program.started
+
+
+@pytest.mark.parametrize("way", ["restart", "reload"])
+def test_such_a_job_remembers_its_unit_beyond_the_plugins_end(site, way):
+    job = UNIT | {"arguments": JOB["arguments"]}
+    let_a_unit_hang(site, job)
+    if way == "restart":
+        site.cluster.restart("n2")
+    else:
+        configure(site, deploy=job | {"timeout": "11m"})
+    run(site, "deploy", 4)
+    assert sorted(name for name, _ in site.program.started) == ["n3", "n4"]
+    site.program.running.clear()
+    run(site, "deploy", 4)
+    assert ("n2", "deploy@4-web.service") in site.program.started
+
+
+def test_a_unit_that_somebody_else_has_started_holds_up_no_such_job(site):
+    configure(site, deploy=UNIT | {"arguments": JOB["arguments"]})
+    run(site, "deploy", 2)
+    site.program.running.add(("n2", "deploy@2-web.service"))
+    site.cluster.restart("n2")
+    run(site, "deploy", 4)
+    assert ("n2", "deploy@4-web.service") in site.program.started
