@@ -125,7 +125,7 @@ All commands that ask a daemon have these options:
 : With `event -wait`: a handler has not finished in time.
 
 3
-: With `event -wait`: a member cannot tell.
+: With `event -wait`: a member cannot tell. With `run`: a member that should run the job is down.
 
 127
 : There is no such command.

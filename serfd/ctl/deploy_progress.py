@@ -71,6 +71,11 @@ class Deploy:
         body = json.dumps({"id": self._id, "author": author}, ensure_ascii=False)
         return sealed(body.encode(errors="replace"), self._secret)
 
+    def failure_of(self, member: str) -> bytes:
+        """Return the payload of the event that ends a member's turn as failed, in any job."""
+        body = json.dumps({"id": self._id, "node": member, "ok": False})
+        return sealed(body.encode(), self._secret)
+
     def members(self, *, otherwise: set[str]) -> set[str]:
         """Return the members whose results are expected: `otherwise` until the deploy is known."""
         return self._participants if self.is_known else otherwise

@@ -9,6 +9,7 @@ from tests.ctl.runs import done, member_map, record, started
 from tests.fake_agent import HELLO, RecordedAgent, reply
 
 
+@pytest.mark.usefixtures("as_serf")
 def test_wait_all_is_only_sent_if_given(run):
     for words, asked in ((["-wait-all"], True), ([], False)):
         with RecordedAgent(HELLO + reply(2) + done()) as agent:
@@ -16,6 +17,7 @@ def test_wait_all_is_only_sent_if_given(run):
         assert (b"\xa7WaitAll\xc3" in agent.received) is asked
 
 
+@pytest.mark.usefixtures("as_serf")
 def test_answers_without_a_sender_are_not_counted(run):
     answers = reply(2) + record(2, "n1") + record(2, "") + record(2, "", "response") + done()
     with RecordedAgent(HELLO + answers) as agent:
