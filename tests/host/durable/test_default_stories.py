@@ -1,5 +1,7 @@
 """With default settings, an event starts at most once, in order, and ends or is listed."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from serfd.agent import last_run
@@ -29,6 +31,35 @@ def test_a_lone_host_runs_its_waiting_events_again_once_its_disk_has_room():
         fleet.kill("n1", down_for=1)
         fleet.run(20)
     assert [call.has_worked for call in waiting.calls] == [True]
+
+
+@pytest.mark.parametrize("killed_after", [0.01, 0.05, 0.15])
+def test_a_member_that_is_killed_right_after_its_first_join_runs_what_it_misses(killed_after):
+    with HostFleet(Setup(size=2, once=False, durable=False), seed=1) as fleet:
+        fleet.add()
+        while not fleet.sim.processes["n3"].node.layer.joins.has_met:
+            fleet.run(0.001)
+        fleet.run(killed_after)
+        fleet.kill("n3", down_for=3)
+        fleet.run(1)
+        missed = fleet.send("n1", "job", coalesces=False)
+        fleet.run(10)
+    assert sorted(call.life.member for call in missed.calls) == ["n1", "n2", "n3"]
+
+
+def test_a_new_daemon_syncs_the_event_that_a_killed_one_has_just_stored():
+    with HostFleet(Setup(size=1, once=False, durable=False, hook_time=3), seed=1) as fleet:
+        fleet.send("n1", "job", coalesces=False)
+        fleet.run(2)
+        waiting = fleet.send("n1", "job", coalesces=False)
+        fleet.run(0.001)
+        fleet.kill("n1", down_for=3)
+        fleet.hooks.afflict("n1", "cannot start", 5)  # so that no permit brings a sync
+        fleet.run(3.1)
+        fleet.cut_power("n1", SimpleNamespace(random=lambda: 0.0), down_for=3)
+        fleet.run(20)
+        fleet.take_stock()
+    assert waiting in fleet.record.lives[-1].listed
 
 
 FAULTS = {
