@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred
 from serfd.errors import JoinFailed
 from serfd.events import UserEvent
 from serfd.hooks import hookimpl
-from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL, REPLY_WITHIN
+from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
 from tests.host.snapshots import snapshots
@@ -81,76 +81,33 @@ def test_events_share_one_wait_and_keep_their_order(cluster, restart):
     assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
 
 
-def test_a_client_need_not_wait_for_a_slow_seed_but_its_event_does(cluster, restart):
+def test_a_client_waits_with_its_event_for_a_slow_seed(cluster, restart):
     client = restart(peer=lambda: cluster.simulation.pause("n2", 1.5))()
-    cluster.run(REPLY_WITHIN - 0.1)
-    assert client.received() == []
-    cluster.run(0.2)
-    assert (client.received(), payloads(cluster, "n1")) == (SENT, [])
-    assert REPLY_WITHIN + 0.1 < 1
-    client.hang_up()
+    cluster.run(1.4)
+    assert (client.received(), payloads(cluster, "n1")) == ([], [])
     cluster.run(10)
-    assert payloads(cluster, "n2") == [b"main", b"main"]
+    assert (client.received(), payloads(cluster, "n2")) == (SENT, [b"main", b"main"])
 
 
-@pytest.mark.parametrize("ending", ["leave by a signal", "leave by a client", "stop"])
-def test_a_leave_or_stop_loses_no_event_that_got_an_early_reply(cluster, restart, ending):
-    client = restart(peer=lambda: cluster.simulation.pause("n2", 1.5))()
-    daemon = cluster._hosts["n1"].daemon
-    cluster.run(REPLY_WITHIN + 0.1)
-    assert client.received() == SENT
-    if ending == "leave by a signal":
-        ended = daemon.leave()
-    elif ending == "leave by a client":
-        ended = daemon.agent.leave()
-    else:
-        ended = Deferred.fromCoroutine(daemon.stop())
-    results = []
-    ended.addBoth(results.append)
-    ended.addCallback(lambda _: cluster.simulation.kill("n1"))  # as the process would exit
-    cluster.run(0.1)
-    assert results == []
-    cluster.run(10)
-    assert (results, payloads(cluster, "n2")) == ([None], [b"main", b"main"])
+def test_a_kill_right_after_the_reply_loses_no_event(cluster, restart):
+    handled = []
 
-
-def test_a_query_does_not_overtake_an_event_that_got_an_early_reply(cluster, restart, clock):
-    client = restart(peer=lambda: cluster.simulation.pause("n2", 1.5))()
-    cluster.run(REPLY_WITHIN + 0.1)
-    assert client.received() == SENT
-    client.send({"Command": "query", "Seq": 2}, {"Name": "load", "RequestAck": True})
-    cluster.run(10)
-    clock.advance(0)
-    assert "n2" in [record.get("From") for record in client.received()]
-
-
-def test_with_a_durable_plugin_a_success_means_that_the_event_is_stored(cluster, restart):
     class Jobs:
         @hookimpl
-        def user_event(self): ...
+        def user_event(self, event):
+            handled.append(event.payload)
 
-    cluster.load(Jobs, "jobs", durable=True)
-    client = restart(peer="is silent")()
-    cluster.run(JOIN_WAIT_MAX - 0.1)
-    assert client.received() == []
-    cluster.run(0.2)
-    assert (client.received(), payloads(cluster, "n1")) == (SENT, [b"main"])
-
-
-def test_a_client_that_has_sent_several_events_gets_no_early_reply(cluster, restart):
-    """It may have closed its socket, so that the reply would fail, and end the connection."""
-    client = restart(peer="is silent")(b"a", b"b", b"c")
-    cluster.run(JOIN_WAIT_MAX - 0.2)
-    assert client.received() == []
-    cluster.run(0.4)
-    assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
-
-
-def test_no_early_reply_accepts_an_event_that_is_too_long(cluster, restart):
-    client = restart(peer="is silent")(b"x" * 1000)
-    cluster.run(JOIN_WAIT_MAX + 0.2)
-    (reply,) = client.received()
-    assert "exceeds" in reply["Error"]
+    cluster.load(Jobs, "jobs")
+    client = restart(peer="is silent")(b"new")
+    for _ in range(100):
+        if client.received():
+            break
+        cluster.run(JOIN_WAIT_MAX / 50)
+    cluster.simulation.kill("n1")
+    cluster._hosts["n1"].end()
+    cluster.restart("n1")
+    cluster.run(10)
+    assert handled.count(b"new") == 1
 
 
 def test_events_behind_a_waiting_one_are_sent_although_their_client_has_gone(cluster, restart):
