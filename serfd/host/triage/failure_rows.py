@@ -17,7 +17,7 @@ from serfd.host.delivery.logbook_entries import Failure, Logged, Occasion
 from serfd.host.durable.journal import SqliteJournal
 
 _TOTALS = ""
-"""The name of the row with `_Totals`. The others have the ids of their events."""
+"""The name of the row with `_Totals`. The other names are unique, and mean nothing."""
 _TYPES: dict[str, type[Logged]] = {"ltime": UserEvent, "kind": MemberEvent, "changes": ServiceEvent}
 """The type of a stored event, by a key that only this type has."""
 
@@ -72,7 +72,8 @@ class FailureRows:
         listed = self._book.failed.items()
         failed = {identity: entry for identity, entry in listed if not entry.failure.is_silent}
         gone = [identity for identity in self._stored if identity not in failed]
-        changes: dict[str, bytes | None] = {self._stored.pop(each).name: None for each in gone}
+        freed = [self._stored.pop(identity).name for identity in gone]
+        changes: dict[str, bytes | None] = dict.fromkeys(freed)
         last_rank = 0
         for identity, (event, failure) in failed.items():
             stored = self._stored.get(identity)
@@ -80,7 +81,12 @@ class FailureRows:
                 continue
             rank = max(last_rank + 1, stored.row.rank if stored else 0)
             if stored is None or stored.row.rank != rank or stored.row.failure != failure:
-                name = stored.name if stored else id_of(event)
+                if stored is not None:
+                    name = stored.name
+                elif freed:  # in a full list, that changes one page of the file instead of five
+                    name = freed.pop()
+                else:
+                    name = f"{id_of(event)}.{rank}"
                 row = _Row(1, rank, msgspec.structs.replace(failure))
                 self._stored[identity] = _Stored(name, row)
                 changes[name] = msgspec.json.encode(row)
@@ -101,7 +107,7 @@ class FailureRows:
                     row = msgspec.json.decode(body, type=_Row)
                     found.append((event_in(row.failure), _Stored(name, row)))
             except (ValueError, TypeError, RecursionError, msgspec.DecodeError) as error:
-                self._journal.note_unknown(f"the failed event {name} is left out", error)
+                self._journal.note_unknown(f"the failed event in row {name} is left out", error)
         for event, stored in sorted(found, key=lambda entry: entry[1].row.rank):
             # A retry stays guarded only if the mailbox has kept it across the restart.
             is_guarded = stored.row.failure.is_guarded and event in waiting
