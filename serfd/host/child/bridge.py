@@ -14,7 +14,7 @@ from functools import partial
 from itertools import count
 from types import CoroutineType
 from typing import Any
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, ref
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
@@ -57,9 +57,8 @@ class Bridge:
         self._lent: dict[int, tuple[object, int]] = {_ROOT: (root, 1)}
         """Objects by number, each with how often it was sent and not released."""
         self._proxies: WeakValueDictionary[int, Remote] = WeakValueDictionary()
-        self.released: deque[list[int]] = deque()
-        """The number of each collected `Remote` and how often it was received, until that is
-        sent."""
+        self.released: deque[tuple[ref[Remote], int, int]] = deque()
+        """Each finalized `Remote`, its number and how often it was received, until that is sent."""
         self._call_ids = count()
         self._results_awaited_here: dict[int, Deferred[Any]] = {}
         self._work_awaited_there: dict[int, Deferred[Any]] = {}
@@ -135,12 +134,17 @@ class Bridge:
             self._release()
 
     def _release(self) -> None:
-        while self.released:
+        for _ in range(len(self.released)):
             try:
-                number, times = self.released.popleft()
+                remote, number, times = self.released.popleft()
             except IndexError:
                 return  # another thread was faster
-            self._send(self.codec.pack([_RELEASE, number, times]))
+            # The garbage collector finalizes a whole cycle before it frees any part of it. So the
+            # `finally` of a dropped coroutine may still use a proxy whose `__del__` has run.
+            if remote() is None:
+                self._send(self.codec.pack([_RELEASE, number, times]))
+            else:
+                self.released.append((remote, number, times))
 
     def _expect(self, call_id: int) -> "Deferred[Any]":
         def cancel(_: object) -> None:
@@ -285,7 +289,7 @@ class Remote:
         self._times_received = 0
 
     def __del__(self) -> None:
-        self._bridge.released.append([self._number, self._times_received])
+        self._bridge.released.append((ref(self), self._number, self._times_received))
 
     def __call__(self, *args: object, **kwargs: object) -> Any:
         self._bridge.tell(self, "__call__", *args, **kwargs)

@@ -1,11 +1,13 @@
 """Settings, restarts and the bridge, with simulated children."""
 
+import gc
 import json
 from datetime import date
 from pathlib import Path
 
 import msgpack
 import pytest
+from twisted.internet.defer import Deferred
 
 from serfd.hooks import ConfigError, Member, Seconds, Selection, Status, Struct, Trust, hookimpl
 from serfd.host.child.values import Codec
@@ -168,3 +170,25 @@ def test_values_keep_their_types():
 def test_a_message_can_name_only_a_type_of_values(name):
     with pytest.raises(TypeError, match="not a type of values"):
         Codec(id, str).unpack(msgpack.packb([msgpack.ExtType(0, name)]))
+
+
+def test_a_dropped_coroutine_can_use_the_daemons_objects_in_its_cleanup(serf_cluster):
+    seen = []
+
+    async def wait_for_ever(resources):
+        never = Deferred()
+        try:
+            await never
+        finally:
+            seen.append(resources.is_drained)
+
+    class Forgetful:
+        @hookimpl
+        def user_event(self, agent):
+            Deferred.fromCoroutine(wait_for_ever(agent.resources))
+
+    cluster = serf_cluster(1)
+    cluster.load(Forgetful)
+    cluster.user_event("wait")
+    gc.collect()  # finalizes the proxy before the coroutine
+    assert seen == [False]
