@@ -2,10 +2,9 @@
 
 import pytest
 
-from serfd.features.resources.serf_agents import is_from_serf
 from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.hooks import Owners
-from serfd.serf.own_tags import OwnTags
+from serfd.serf.own_tags import OwnTags, is_from_serf
 from serfd.wire.serf_messages import encode_tags
 from tests.features.resources.lamps import RUNNING, STARTS, Bystander, Lamp, problems, starts
 from tests.host.conftest import both_modes

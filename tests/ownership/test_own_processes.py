@@ -2,7 +2,10 @@
 
 import pytest
 
+from serfd.hooks import Owners, Rendezvous, hookimpl
+from serfd.testing.virtual_child import VirtualChild
 from tests.plugins.owner.resources import MAJORITY, NODES, Programs, table
+from tests.serf_agents import as_serf_agent
 
 pytestmark = pytest.mark.slow
 
@@ -48,3 +51,35 @@ def test_a_follower_in_another_process_runs_nowhere_and_names_the_remedy(serf_cl
     for node in NODES:
         [problem] = [each for each in cluster.problems(on=node) if each.kind == "settings"]
         assert "set own_process = false for both plugins" in problem.remedy
+
+
+def test_an_election_asks_the_daemon_nothing_about_single_members(serf_cluster, monkeypatch):
+    requests = []
+    exchange = VirtualChild._exchange
+
+    def counted(child, request):
+        requests.append(request)
+        return exchange(child, request)
+
+    class Electing:
+        @hookimpl
+        def start(self, agent):
+            self.owners = Owners(agent, tags={}, prefer=["n2", "n1"])
+            self.order = Rendezvous(agent, {})
+
+        @hookimpl
+        def user_event(self, agent):
+            others = sorted(self.order.of(b"key", besides="n1"))
+            agent.logger.info("%s owns, beside %s", self.owners.owner("key").name, others[0])
+
+    def requests_among(size):
+        cluster = serf_cluster(size)
+        as_serf_agent(cluster, "n2")
+        requests.clear()
+        cluster.load(Electing, own_process=True)
+        cluster.user_event("elect")
+        assert "n1 owns, beside n3" in cluster.log
+        return len(requests)
+
+    monkeypatch.setattr(VirtualChild, "_exchange", counted)
+    assert requests_among(9) == requests_among(3)

@@ -24,6 +24,8 @@ class Update(NamedTuple):
 
     members: dict[str, Member | None]
     """The changed members by name; None for one that is no longer listed."""
+    serf_agents: list[str]
+    """The names of the changed members that run Serf."""
     trust: Trust
     version: int
     # The plugins' rules by which a member's tags imply services.
@@ -75,6 +77,7 @@ class MemberFeed(Watch):
         agent = self._agent
         return Update(
             members,
+            list(filter(agent.runs_serf, members)),
             agent.trust,
             agent.members_version,
             agent.watches.rules,
@@ -104,6 +107,7 @@ class Replica:
         self._notify = self._changed
         self._lock = RLock()
         self._members: dict[str, Member] = {}
+        self._serf_agents: set[str] = set()
         self._untaken_changed_names: dict[str, None] = {}
         self._last: Update
         self._reloads = 0
@@ -128,6 +132,8 @@ class Replica:
             if self.is_stale:
                 self.is_stale = False
                 self._last = self._fetch(self._notify)
+                self._serf_agents.difference_update(self._last.members)
+                self._serf_agents.update(self._last.serf_agents)
                 for name, member in self._last.members.items():
                     if member is None:
                         del self._members[name]
@@ -146,6 +152,12 @@ class Replica:
         """Return one member."""
         self.current()
         return self._members.get(name)
+
+    def runs_serf(self, name: str) -> bool:
+        """Whether a member runs Serf."""
+        with self._lock:
+            self.current()
+            return name in self._serf_agents
 
     def take_changed(self, notify: Callable[[], None]) -> Iterable[str]:
         """Return the names changed since the last call, for `Watches`."""

@@ -69,4 +69,4 @@ class Rendezvous:
         return sorted(names, key=rank(key, (), self._hashes), reverse=True)
 
     def _is_ranked(self, member: Member) -> bool:
-        return self._selection(member) and not self._agent.resources.runs_serf(member.name)
+        return self._selection(member) and not self._agent._agent.runs_serf(member.name)

@@ -30,7 +30,7 @@ class VoterIndex:
         """`changed` is called for each member that has changed in a way that concerns ownership."""
         self._rules = rules
         self._changed = changed
-        self._runs_serf = agent.resources.runs_serf
+        self._runs_serf = agent._agent.runs_serf
         other_tags = {tag: pattern for tag, pattern in rules.tags.items() if tag != HEALTH}
         self._matches_but_health = Selection(statuses=_VOTING, tags=other_tags)
         self._matches_witness = Selection(statuses=_VOTING)
