@@ -235,3 +235,28 @@ def test_a_stall_in_the_daemon_is_named_by_serfctl(start):
         shown = run(SERFCTL, command, f"-rpc-addr={agent.rpc_addr}").stdout
         assert "user_event" in shown
         assert "own_process" in shown
+
+
+def test_a_bundled_plugin_and_one_that_asks_for_it_run_in_the_daemon(start):
+    says = "@hookimpl\ndef start(agent): agent.logger.info('runs in %d.', os.getpid())"
+    agent = start(says, others={"script": {"handlers": ["user=true"]}}, own_process=False)
+    agent.wait_for_log(f"runs in {agent.pid}.")
+    lists = Path(f"/proc/{agent.pid}/task").glob("*/children")
+    assert not "".join(file.read_text() for file in lists)
+
+
+@pytest.mark.slow
+def test_a_program_of_agent_run_outlives_the_daemon_and_the_plugins_process(start, tmp_path):
+    runs = """
+@hookimpl
+def start(agent):
+    agent.run(["sh", "-c", "touch begun; until [ -e go ]; do sleep 0.1; done; echo; touch done"])
+"""
+    agent = start(runs)
+    until("the program runs", (tmp_path / "begun").exists)
+    pid = stats(agent)["Pid"]
+    agent.signal(signal.SIGINT)
+    assert agent.exit_code() == 0
+    assert has_ended(pid)
+    (tmp_path / "go").touch()
+    until("the program has finished", (tmp_path / "done").exists)
