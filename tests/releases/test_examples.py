@@ -2,9 +2,11 @@
 
 import os
 import re
+import signal
 import subprocess
 import sys
 import tomllib
+from pathlib import Path
 
 import pytest
 from twisted.internet.defer import succeed
@@ -17,9 +19,11 @@ from serfd.hooks import (
     ProcessResult,
 )
 from tests.host.conftest import both_modes
+from tests.releases import printed_plugins as printed
 from tests.releases.sources import LAST, ROOT
+from tests.system.processes import SERFCTL, agents, free_port, run
 
-__all__ = ["both_modes"]
+__all__ = ["agents", "both_modes"]
 
 
 @pytest.fixture
@@ -103,6 +107,51 @@ def test_the_examples_listen_and_own(example, serf_cluster, commands):
     cluster.run(60)
     assert cluster.send_udp("127.0.0.1:7999", b"?") == [b"3\n"]
     assert commands.count("systemctl start backup.timer") == 1
+
+
+@pytest.fixture
+def server_port(tmp_path):
+    port = str(free_port())
+    with subprocess.Popen([sys.executable, "-c", printed.SERVER, port], cwd=tmp_path) as server:
+        yield port
+        server.kill()
+
+
+@pytest.mark.daemon
+@pytest.mark.slow
+def test_the_printed_plugins_work_in_a_daemon_and_survive_a_reload(agents, tmp_path, server_port):
+    def with_free_ports(text):
+        return text.replace(":8000", f":{server_port}").replace(":7999", ":0")
+
+    def shell(script):
+        done = run("bash", "-ec", script, cwd=tmp_path, env=path | {"SERF_RPC_ADDR": one.rpc_addr})
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    for folder in "plugins.d", "bin":
+        (tmp_path / folder).mkdir()
+    plugins = printed.drop_ins()
+    for name, code in plugins.items():
+        (tmp_path / f"plugins.d/{name}.py").write_text(with_free_ports(code))
+    for name in (*printed.PROGRAMS, "systemctl"):
+        (tmp_path / "bin" / name).write_text(printed.PROGRAM)
+        (tmp_path / "bin" / name).chmod(0o755)
+    (tmp_path / "key.pub").write_text(printed.KEY)
+    path = {"PATH": f"{tmp_path}/bin:{Path(SERFCTL).parent}:{os.environ['PATH']}"}
+    config = tomllib.loads(with_free_ports(printed.tables(tmp_path)))
+    config |= {"drop_in_dir": "plugins.d", "state_dir": str(tmp_path)}
+
+    one = agents.start("serfd", "one", "-tag=port=81", "-profile=local", config=config, env=path)
+    two = agents.start("serfd", "two", "-tag=port=82", "-profile=local", f"-join={one.bind}")
+    shell(printed.TOGETHER)
+    said = shell("sed -i '$a # edited' plugins.d/*.py; serfctl reload")
+    assert said.count(": replaced") == len(plugins)
+    two.kill()
+    shell(printed.AFTER_A_FAILURE)
+    one.signal(signal.SIGINT)
+    assert one.exit_code() == 0
+    shell("ls */stopped-at")
+    printed.check_log(one.log())
 
 
 @pytest.mark.slow
