@@ -33,8 +33,8 @@ class Waiting:
         self, cluster, agent, name, payload, *, coalesce=False, timeout=60, plugin="", is_admin=True
     ):
         async def wait():
-            sender = EventWait(agent, agent.event_survey, plugin, is_admin=is_admin)
-            event = await sender.send(name, payload.encode(), coalesce=coalesce)
+            sender = EventWait(agent, agent.event_survey, name, plugin, is_admin=is_admin)
+            event = await sender.send(payload.encode(), coalesce=coalesce)
             await sender.follow(event, timeout, self.records.append)
             self.seconds = cluster.now - began
 

@@ -128,8 +128,8 @@ class Fleet(ExitStack):
         """Begin `serfctl event -wait`, and return its `Wait`."""
 
         async def wait():
-            sender = EventWait(agent, agent.event_survey, plugin, is_admin=True)
-            sent = await sender.send(name, b"%d" % event.number, coalesce=coalesces)
+            sender = EventWait(agent, agent.event_survey, name, plugin, is_admin=True)
+            sent = await sender.send(b"%d" % event.number, coalesce=coalesces)
             await sender.follow(sent, timeout, report)
 
         def report(reply):
