@@ -88,12 +88,12 @@ class WaitStory(Story):
         return wait.ended == inf and life is not None and life.ended == inf
 
 
-def main(first, last):
+def main(first, last, recipe=WaitStory):
     """Play some seeds, and print their violations and totals; for a single seed, also its diary."""
     logging.getLogger().addHandler(logging.NullHandler())
     totals = Counter()
     for seed in range(first, last + 1):
-        story = WaitStory(seed)
+        story = recipe(seed)
         violations = story.play()
         if first == last:
             print(story.diary)

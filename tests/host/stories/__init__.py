@@ -8,9 +8,11 @@
 | `record.py` | what has happened, which is all that the judges see |
 | `kept.py`, `in_order.py`, `silence.py`, `hold_ups.py` | the judges of one invariant each |
 | `answers.py` | the judges of `serfctl event -wait` |
+| `chosen.py` | members with roles, events for some of them, and the judge of who may call |
 | `programs.py`, `script_fleet.py` | daemons with the plugin `script`, whose programs take time |
 | `script_runs.py` | the judges of what serfd says about those programs |
 
 The recipes are `tests/host/durable/stories.py`, `tests/host/once/order_stories.py`,
-`tests/features/overview/wait_stories.py` and `tests/plugins/script/stories.py`.
+`tests/features/overview/wait_stories.py` and `tests/plugins/script/stories.py`. Beside the second and
+the third, `choice_stories.py` adds choices to them.
 """

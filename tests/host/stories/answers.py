@@ -1,5 +1,7 @@
 """The judges of `serfctl event -wait`. They compare its answers with the hooks' own record."""
 
+from math import inf
+
 INVARIANT = "status 0 means that the event has succeeded, and a healthy cluster gets 0 promptly"
 
 RETURN_TIME = 20
@@ -13,7 +15,7 @@ ANSWER_TIME = 3
 
 
 def false_successes(record):
-    """Each member has run the event between the send and the answer, or with `once` one has."""
+    """Each chosen member has run the event between the send and the answer, or with `once` one has."""
     for wait in record.waits_of_clients:
         if wait.result != "succeeded":
             continue
@@ -21,7 +23,7 @@ def false_successes(record):
         if not callers:
             yield f"{wait.event} has succeeded without a successful call"
         elif not record.setup.once:
-            members = {life.member for life in record.lives if life.began <= wait.began}
+            members = {life.member for life in record.lives if _owes(record, life, wait)}
             for member in sorted(members - callers):
                 if not _stays_away(record, member, wait) and not is_stranger(record, member, wait):
                     yield f"{wait.event} has succeeded without {member}"
@@ -55,9 +57,24 @@ def is_stranger(record, member, wait):
     return True
 
 
+def _owes(record, life, wait):
+    """Whether a member is chosen, and the asker can know that from its list or from the member."""
+    event, member = wait.event, life.member
+    if life.began > event.sent_at:
+        return False
+    if all(record.chosen_during(event, member, until=wait.ended)):
+        return True
+    if member in wait.listed and event.choice.has(member, wait.listed[member]):
+        return True
+    is_in_reach = life.runs(event.sent_at, wait.ended) and member in wait.living
+    is_chosen = all(record.chosen_during(event, member, event.sent_at, wait.ended))
+    has_taken = life.accepted.get(event, inf) < wait.began
+    is_calm = not _was_disturbed(record, wait.began, wait.ended)
+    return is_in_reach and is_calm and (is_chosen or has_taken)
+
+
 def _successes(wait):
-    calls = (call for call in wait.event.calls if call.has_worked)
-    return [call for call in calls if wait.began <= call.began and call.ended <= wait.ended]
+    return [call for call in wait.event.calls if call.has_worked and call.ended <= wait.ended]
 
 
 def _stays_away(record, member, wait):

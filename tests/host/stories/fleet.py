@@ -6,6 +6,7 @@ next one can strike in the middle.
 
 import logging
 from contextlib import ExitStack, suppress
+from math import inf
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -21,13 +22,14 @@ from serfd.events import Trust, UserEvent
 from serfd.features import rpc_commands
 from serfd.features.overview.event_wait import EventWait
 from serfd.host.once.deliveries import OnceDeliveries
+from serfd.serf.choices import why_refused
 from serfd.sim.cluster import Cluster
 from serfd.testing.plugin_files import PluginFiles
 from serfd.testing.virtual_child import as_built
 from serfd.testing.virtual_daemon import JoinOnce, VirtualDaemon
 from serfd.testing.virtual_machine import VirtualMachine
 from tests.host.stories.hooks import PLUGIN, Hooks
-from tests.host.stories.record import Cut, Event, Life, Order, Record, Status, Wait
+from tests.host.stories.record import EVERYBODY, Cut, Event, Life, Order, Record, Status, Wait
 from tests.host.triage.operating import session_on
 
 STATUS_INTERVAL = 2
@@ -117,20 +119,42 @@ class Fleet(ExitStack):
         for failure in self._errors:
             failure.raiseException()
 
-    def send(self, member, name, *, coalesces):
-        event = Event(len(self.record.events), name, coalesces, sender=member, sent_at=self.sim.now)
-        self.record.events.append(event)
-        self.sim.user_event(member, name, b"%d" % event.number, coalesce=coalesces)
+    def send(self, member, name, *, coalesces, choice=EVERYBODY):
+        event = self._new_event(member, name, coalesces, choice)
+        self.sim.user_event(member, choice.wire_name(name), b"%d" % event.number, coalesce=coalesces)
         self.record.note(member, "SENDS", event)
         return event
 
-    def send_and_wait(self, member, name, *, coalesces, timeout, plugin=""):
+    def send_and_wait(self, member, name, *, coalesces, timeout, plugin="", choice=EVERYBODY):
         """Begin `serfctl event -wait`, and return its `Wait`."""
+        event = self._new_event(member, name, coalesces, choice)
+        self.record.note(member, "SENDS AND WAITS FOR", event)
+        return self._follow(member, event, timeout, plugin, is_lookup=False)
 
+    def look_up(self, member, event, *, timeout):
+        """Begin `serfctl outcome`, and return its `Wait`."""
+        self.record.note(member, "LOOKS UP", event)
+        return self._follow(member, event, timeout, "", is_lookup=True)
+
+    def _new_event(self, member, name, coalesces, choice):
+        number = len(self.record.events)
+        event = Event(number, name, coalesces, sender=member, sent_at=self.sim.now, choice=choice)
+        self.record.events.append(event)
+        return event
+
+    def _follow(self, member, event, timeout, plugin, *, is_lookup):
         async def wait():
-            sender = EventWait(agent, agent.event_survey, name, plugin, is_admin=True)
-            sent = await sender.send(b"%d" % event.number, coalesce=coalesces)
-            await sender.follow(sent, timeout, report)
+            name, payload = event.choice.wire_name(event.name), b"%d" % event.number
+            client = EventWait(agent, agent.event_survey, name, plugin, is_admin=True)
+            if is_lookup:
+                found = await client.find(payload, inf)
+            elif event.choice != EVERYBODY and why_refused(
+                name, agent.members(), agent.outages.missing_members()
+            ):
+                return report({"Type": "result", "Result": "refused", "Members": []})
+            else:
+                found = await client.send(payload, coalesce=event.coalesces)
+            await client.follow(found, timeout, report)
 
         def report(reply):
             if reply["Type"] == "result":
@@ -138,11 +162,10 @@ class Fleet(ExitStack):
                 self.record.note(member, "ANSWERS", event, reply["Result"], reply["Members"])
 
         agent = self._daemons[member].agent
-        event = Event(len(self.record.events), name, coalesces)
-        asked = Wait(event, member, self.sim.now, {member.name for member in agent.members()})
-        self.record.events.append(event)
+        listed = {each.name: each.tags.get("role", "") for each in agent.members()}
+        living = {each.name for each in agent.members() if each.status.name == "ALIVE"}
+        asked = Wait(event, member, self.sim.now, listed, living, is_lookup)
         self.record.waits_of_clients.append(asked)
-        self.record.note(member, "SENDS AND WAITS FOR", event)
         self._begin(wait())
         return asked
 

@@ -13,7 +13,9 @@ POLL_TIME = 5
 
 def overlapping_calls(record):
     for first, second in combinations(record.calls, 2):
-        if second.began < first.ended and record.reaches(second, first.life.member):
+        member = first.life.member
+        is_shared = all(record.chosen_during(second.event, member))
+        if second.began < first.ended and is_shared and record.reaches(second, member):
             yield f"{second} overlaps {first}"
 
 

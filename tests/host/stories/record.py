@@ -6,6 +6,8 @@ from enum import Enum
 from math import inf
 from typing import NamedTuple
 
+from serfd.client.envelopes import envelope
+
 
 class Setup(NamedTuple):
     size: int
@@ -22,6 +24,23 @@ class Setup(NamedTuple):
     """`start_join`, `retry_join`, or `replay`, which is the latter with `replay_on_join`."""
 
 
+class Choice(NamedTuple):
+    """The members that an event is for. Without names and roles, it is for all."""
+
+    nodes: tuple[str, ...] = ()
+    roles: tuple[str, ...] = ()
+
+    def has(self, member, role):
+        return member in (self.nodes or [member]) and role in (self.roles or [role])
+
+    def wire_name(self, name):
+        tags = {"role": "|".join(self.roles)} if self.roles else None
+        return envelope(name, self.nodes or None, tags)
+
+
+EVERYBODY = Choice()
+
+
 @dataclass(eq=False)
 class Event:
     number: int
@@ -31,12 +50,14 @@ class Event:
     calls: list["Call"] = field(default_factory=list)
     sender: str = ""
     sent_at: float = 0.0
+    choice: Choice = EVERYBODY
 
     def __repr__(self):
-        return f"{self.name} #{self.number} (time {self.ltime})"
+        return f"{self.choice.wire_name(self.name)} #{self.number} (time {self.ltime})"
 
     def may_replace(self, older):
-        return older.coalesces and self.name == older.name and self.ltime > older.ltime
+        is_namesake = (self.name, self.choice) == (older.name, older.choice)
+        return older.coalesces and is_namesake and self.ltime > older.ltime
 
 
 class Status(NamedTuple):
@@ -161,8 +182,11 @@ class Wait:
     event: Event
     member: str
     began: float
-    listed: set[str]
-    """The members that the sender listed when it sent the event, whatever their status."""
+    listed: dict[str, str]
+    """The members that the asker listed at the beginning, whatever their status, and their roles."""
+    living: set[str]
+    is_lookup: bool = False
+    """Whether it is a `serfctl outcome`, for an event that was sent earlier."""
     ended: float = inf
     result: str = ""
 
@@ -175,6 +199,8 @@ class Record:
         self.waits_of_clients = []
         self.superseded = {}
         """By event and member, when `once` has listed the event there without a call."""
+        self.roles = {}
+        """By member, when it has got which role."""
         self.full_disks = []
         self.kept = set()
         """The events that some member still has for a replay when the story ends."""
@@ -191,6 +217,13 @@ class Record:
         """Return the daemon that a member was running at a moment, or None."""
         lives = (it for it in self.lives if it.member == member and it.began <= moment < it.ended)
         return next(lives, None)
+
+    def chosen_during(self, event, member, since=-inf, until=inf):
+        """Return, for each role of a member in this time, whether it suits the event's choice."""
+        history = self.roles.get(member, [(0, "")])
+        before = [role for at, role in history if at <= since][-1:]
+        during = [role for at, role in history if since < at <= until]
+        return [event.choice.has(member, role) for role in before + during]
 
     def was_cut(self, since, until):
         return any(it.began <= until and since <= it.ended for it in self.cuts)
