@@ -25,7 +25,9 @@ class ChosenWaitStory(WaitStory):
             return
         name, choice = rng.choice(["deploy", "job", "job"]), fleet.draw_choice(rng)
         coalesces = name != "job"
-        wait = fleet.send_and_wait(member, name, coalesces=coalesces, timeout=timeout, choice=choice)
+        wait = fleet.send_and_wait(
+            member, name, coalesces=coalesces, timeout=timeout, choice=choice
+        )
         if rng.random() < 0.1:
             rng.choice([fleet.hooks.poisoned, fleet.hooks.flaky]).add(wait.event)
 

@@ -1,7 +1,10 @@
-"""`Client`: does what `serfctl event -wait` and `deliveries -all` do, in a simulated cluster."""
+"""`Client`: does what `serfctl event -wait`, `outcome` and `deliveries -all` do, in a simulation."""
+
+from math import inf
 
 from twisted.internet.defer import Deferred
 
+from serfd.client.envelopes import envelope
 from serfd.features.overview.event_wait import EventWait
 
 
@@ -15,6 +18,10 @@ class Client:
 
     def wait(self, *event, **options):
         return self.begin(*event, **options).finish()
+
+    def look_up(self, name="deploy", payload=None, *, since=inf, **options):
+        """Do what `serfctl outcome` does."""
+        return self.begin(name, payload, since=since, **options).finish()
 
     def unfinished(self, plugin=""):
         return self.cluster._wait.coroutine(self._agent.event_survey.unfinished(plugin))
@@ -30,11 +37,27 @@ class Client:
 
 class Waiting:
     def __init__(
-        self, cluster, agent, name, payload, *, coalesce=False, timeout=60, plugin="", is_admin=True
+        self,
+        cluster,
+        agent,
+        name,
+        payload,
+        *,
+        coalesce=False,
+        timeout=60,
+        plugin="",
+        is_admin=True,
+        nodes=None,
+        tags=None,
+        since=None,
     ):
         async def wait():
-            sender = EventWait(agent, agent.event_survey, name, plugin, is_admin=is_admin)
-            event = await sender.send(payload.encode(), coalesce=coalesce)
+            wire_name = envelope(name, nodes, tags)
+            sender = EventWait(agent, agent.event_survey, wire_name, plugin, is_admin=is_admin)
+            if since is None:
+                event = await sender.send(payload.encode(), coalesce=coalesce)
+            else:
+                event = await sender.find(payload and payload.encode(), since)
             await sender.follow(event, timeout, self.records.append)
             self.seconds = cluster.now - began
 

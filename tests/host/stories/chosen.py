@@ -31,5 +31,7 @@ class RoleFleet(Fleet):
 def unchosen_calls(record):
     """The caller has suited the choice at some moment between the send and the call."""
     for call in record.calls:
-        if not any(record.chosen_during(call.event, call.life.member, call.event.sent_at, call.began)):
+        if not any(
+            record.chosen_during(call.event, call.life.member, call.event.sent_at, call.began)
+        ):
             yield f"{call} is by a member that was not chosen"

@@ -121,7 +121,9 @@ class Fleet(ExitStack):
 
     def send(self, member, name, *, coalesces, choice=EVERYBODY):
         event = self._new_event(member, name, coalesces, choice)
-        self.sim.user_event(member, choice.wire_name(name), b"%d" % event.number, coalesce=coalesces)
+        self.sim.user_event(
+            member, choice.wire_name(name), b"%d" % event.number, coalesce=coalesces
+        )
         self.record.note(member, "SENDS", event)
         return event
 

@@ -165,6 +165,16 @@ def test_an_event_reaches_every_node(cluster):
     assert cluster.user_events("n3")[-1].payload == b"\xff"
 
 
+def test_an_event_with_a_choice_reaches_only_those_nodes(cluster):
+    cluster.update_tags("n2", role="web")
+    for choice in {"nodes": ["n3"]}, {"tags": {"role": "web"}}:
+        body = {"name": "for " + next(iter(choice)), **choice}
+        assert ask(cluster, "POST", "/v1/events", body, token="write").status == 202
+    cluster.run(1)
+    heard = [[event.name for event in cluster.user_events(name)] for name in ("n1", "n2", "n3")]
+    assert heard == [[], ["for tags"], ["for nodes"]]
+
+
 def test_tags_are_merged(cluster):
     assert ask(cluster, "PATCH", "/v1/tags", {"a": "1", "b": "2"}, token="write").json == {
         "a": "1", "b": "2",
@@ -184,6 +194,10 @@ def test_tags_are_merged(cluster):
         ("PATCH /v1/tags", {"a": 1}, 400, "the body is not valid: Expected `str | null`"),
         ("PATCH /v1/tags", ["a"], 400, "the body is not valid: Expected `object`"),
         ("POST /v1/events", {"name": "x" * 1000}, 409, ""),
+        ("POST /v1/events", {"name": "a", "nodes": []}, 400, "nodes and tags: an empty"),
+        ("POST /v1/events", {"name": "a", "tags": {}}, 400, "nodes and tags: an empty"),
+        ("POST /v1/events", {"name": "a", "nodes": None}, 400, "the body is not valid"),
+        ("POST /v1/events", {"name": "a", "nodes": ["n9"]}, 409, "there is no member 'n9'"),
         ("POST /v1/events", {}, 400, "the body is not valid: Object missing required field `name`"),
         ("POST /v1/events", {"name": "a", "palyoad": ""}, 400, "the body is not valid: Object con"),
         ("POST /v1/events", {"name": "a", "payload_base64": "?"}, 400, "payload_base64 is not val"),
