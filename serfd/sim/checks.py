@@ -437,7 +437,8 @@ def once(process: Process) -> str | None:
     for time, event in process.events:
         if isinstance(event, MemberEvent):
             continue
-        item = (event.ltime, event.wire_name, event.payload)
+        name = event.wire_name if isinstance(event, UserEvent) else event.name
+        item = (event.ltime, name, event.payload)
         if item in seen:
             return f"{process.key} delivered {event} a second time at {time:.3f} s"
         seen.add(item)

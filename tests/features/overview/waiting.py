@@ -1,4 +1,4 @@
-"""`Client`: does what `serfctl event -wait`, `outcome` and `deliveries -all` do, in a simulation."""
+"""`Client`: does what `serfctl event -wait`, `outcome` and `deliveries -all` do."""
 
 from math import inf
 

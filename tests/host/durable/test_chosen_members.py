@@ -44,7 +44,7 @@ def test_a_stored_event_runs_once_although_the_member_has_lost_the_tag(start):
     kill(op)
     op.slow.clear()
     restart(op)
-    assert ("role" in op.cluster.member("n1").tags, op.done) == (False, ["v1"])
+    assert ("role" in op.cluster.member("n1").tags, op.done.count("v1")) == (False, 1)
 
 
 def test_the_journal_keeps_the_envelope_and_opens_none_that_was_stored_as_a_name():

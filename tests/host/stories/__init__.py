@@ -13,6 +13,6 @@
 | `script_runs.py` | the judges of what serfd says about those programs |
 
 The recipes are `tests/host/durable/stories.py`, `tests/host/once/order_stories.py`,
-`tests/features/overview/wait_stories.py` and `tests/plugins/script/stories.py`. Beside the second and
-the third, `choice_stories.py` adds choices to them.
+`tests/features/overview/wait_stories.py` and `tests/plugins/script/stories.py`. Beside the second
+and the third, `choice_stories.py` adds choices to them.
 """

@@ -15,7 +15,7 @@ ANSWER_TIME = 3
 
 
 def false_successes(record):
-    """Each chosen member has run the event between the send and the answer, or with `once` one has."""
+    """Each chosen member has run the event before the answer, or with `once` one has."""
     for wait in record.waits_of_clients:
         if wait.result != "succeeded":
             continue

@@ -183,7 +183,7 @@ class Wait:
     member: str
     began: float
     listed: dict[str, str]
-    """The members that the asker listed at the beginning, whatever their status, and their roles."""
+    """The roles of the members that the asker listed at the beginning, whatever their status."""
     living: set[str]
     is_lookup: bool = False
     """Whether it is a `serfctl outcome`, for an event that was sent earlier."""
