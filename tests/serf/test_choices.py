@@ -105,18 +105,6 @@ def test_a_member_decides_when_the_event_arrives_and_not_after_coalescing(cluste
     assert heard(cluster) == ["n1:deploy:v1", "n2:deploy:v1"]
 
 
-def test_no_replay_revives_an_event_that_a_member_has_declined(serf_cluster):
-    cluster = serf_cluster(3, replay_on_join="restart")
-    cluster.update_tags("n1", role="web")
-    cluster.user_event("deploy", "v1", tags=WEB)
-    cluster.run(2)
-    cluster.fail("n3")
-    cluster.user_event("deploy", "v2", tags=WEB)
-    cluster.restart("n3", tags=WEB)
-    cluster.run(5)
-    assert [event.payload for event in cluster.user_events("n3")] == [b"v2"]
-
-
 def test_the_budget_has_room_for_a_replay_but_ends_a_flood_of_costly_patterns(serf_cluster):
     cluster = serf_cluster(1)
     cluster.update_tags("n1", role="web")

@@ -47,6 +47,18 @@ def test_a_stored_event_runs_once_although_the_member_has_lost_the_tag(start):
     assert ("role" in op.cluster.member("n1").tags, op.done.count("v1")) == (False, 1)
 
 
+def test_no_replay_revives_an_event_that_the_member_has_declined(start):
+    op = start()
+    op.cluster.simulation.user_event("n2", WEB, b"v1")
+    op.wait(2)
+    kill(op)
+    op.cluster.simulation.user_event("n2", WEB, b"v2")
+    op.wait(5)
+    op.cluster.restart("n1", tags={"role": "web"})
+    op.wait(3)
+    assert [what for what in op.done if what != "service"] == ["v2"]
+
+
 def test_the_journal_keeps_the_envelope_and_opens_none_that_was_stored_as_a_name():
     chosen = UserEvent(7, "deploy", b"v1", coalesce=False, envelope=WEB)
     assert decode(encode(chosen)) == chosen
