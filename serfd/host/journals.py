@@ -112,6 +112,11 @@ class Journals:
         """Return the plugins whose stored user events take half of their room."""
         return [name for name, opened in self._open.items() if opened.mailbox.is_crowded]
 
+    def storing(self) -> list[Deferred[str]]:
+        """Return a Deferred for each journal with unwritten changes, which fires after them."""
+        writes = (opened.mailbox.journal.catching_up() for opened in self._open.values())
+        return [write for write in writes if write is not None]
+
     def outlast(self, names: Collection[str]) -> None:
         """Let these mailboxes store events until `close`, although their plugins stop."""
         for name in self._open.keys() & set(names):

@@ -50,6 +50,11 @@ class RequestBuffer:
         """For each list and map around the next value, outermost first. A map's keys count too."""
         self._is_map_by_level: list[bool] = []
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether all bytes have been taken."""
+        return not self._data
+
     def feed(self, data: bytes) -> None:
         """Add bytes from the client. Raises Undecodable if there are too many."""
         self._data += data

@@ -2,11 +2,12 @@
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from serfd.errors import JoinFailed
 from serfd.events import UserEvent
 from serfd.hooks import hookimpl
-from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL
+from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL, STORE_WAIT_MAX
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
 from tests.host.snapshots import snapshots
@@ -108,6 +109,29 @@ def test_a_kill_right_after_the_reply_loses_no_event(cluster, restart):
     cluster.restart("n1")
     cluster.run(10)
     assert handled.count(b"new") == 1
+
+
+@pytest.mark.parametrize("disk_takes", [0.2, 60])
+def test_the_reply_waits_briefly_until_the_event_is_stored(cluster, serve, disk_takes, monkeypatch):
+    class Jobs:
+        @hookimpl
+        def user_event(self): ...
+
+    def run_late(_pool, function, *args):
+        return deferLater(agent.reactor, disk_takes, function, *args)
+
+    cluster.load(Jobs, "jobs")
+    agent = cluster._hosts["n1"].daemon.agent
+    client = Client(serve(agent=agent), cluster).shake_hands()
+    with monkeypatch.context() as patch:
+        patch.setattr(agent.threads, "run", run_late)
+        client.send({"Command": "event", "Seq": 1}, {"Name": "deploy", "Payload": b""})
+    cluster.simulation.pass_time(min(disk_takes, STORE_WAIT_MAX) - 0.05)
+    assert client.received() == []
+    cluster.simulation.pass_time(0.1)
+    assert client.received() == SENT
+    with cluster.errors_allowed():
+        cluster.run(disk_takes)
 
 
 def test_events_behind_a_waiting_one_are_sent_although_their_client_has_gone(cluster, restart):
