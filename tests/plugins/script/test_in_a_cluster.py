@@ -119,10 +119,11 @@ def test_an_update_keeps_its_place_among_the_changes_that_wait(serf_cluster, out
 
 
 @pytest.mark.parametrize(
-    ("edited", "again", "is_listed"), [("ABC", ["B"], False), ("AB", [], True)]
+    ("order", "edited", "again", "is_listed"),
+    [("ABC", "B", ["B"], False), ("BAC", "AB", [], True), ("AB", "AB", [], True)],
 )
 def test_a_retry_repeats_no_success_whose_handler_was_edited(
-    serf_cluster, output, edited, again, is_listed
+    serf_cluster, output, order, edited, again, is_listed
 ):
     cluster = serf_cluster(1)
     op = Operator(cluster, "script")
@@ -130,7 +131,8 @@ def test_a_retry_repeats_no_success_whose_handler_was_edited(
     cluster.load("script", handlers=[line.format(name, "B") for name in "ABC"])
     with cluster.errors_allowed():
         op.send("v1")
-        cluster.reload("script", handlers=[line.format(name, "none") for name in edited])
+        lines = [line.format(name, "none" if name in edited else "B") for name in order]
+        cluster.reload("script", handlers=lines)
         op.retry("all")
         cluster.settle()
     assert output.read_text().split() == [*"ABC", *again]
