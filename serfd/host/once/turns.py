@@ -9,14 +9,18 @@ the claimed one. It does not name older events behind that, since it cannot hand
 nobody holds up the oldest of all members' next events, and queues in different orders cannot
 deadlock.
 
+A member that was not chosen for the claimed event names only those that share a member with it.
+
 A change of a member has no Lamport time, and is not ordered.
 """
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from functools import cache
 
-from serfd.events import UserEvent
+from serfd.events import Member, UserEvent
 from serfd.host.once.messages import ItemQuestion
 from serfd.host.once.sightings import Item, digest_of
+from serfd.serf.choices import chosen_among
 
 
 def precedes(one: Item | ItemQuestion, other: Item | ItemQuestion) -> bool:
@@ -28,19 +32,31 @@ def precedes(one: Item | ItemQuestion, other: Item | ItemQuestion) -> bool:
 
 def older_than(
     asked: ItemQuestion, waiting: Iterable[UserEvent], settled: Container[bytes]
-) -> Iterator[bytes]:
-    """Yield the digests of the events at the front of `waiting` that are older than a claimed one.
+) -> Iterator[UserEvent]:
+    """Yield the events at the front of `waiting` that are older than a claimed one.
 
     `settled` has the digests of the events that have a receipt; those are skipped.
     """
     for event in waiting:
-        digest = digest_of(event)
-        if digest not in settled:
+        if digest_of(event) not in settled:
             if asked.ltime is None or event.ltime >= asked.ltime:
                 return
-            yield digest
+            yield event
 
 
-def is_among(asked: ItemQuestion, waiting: Iterable[UserEvent]) -> bool:
-    """Return whether a user event is one of those that wait."""
-    return any(event.ltime == asked.ltime and digest_of(event) == asked.digest for event in waiting)
+def sharing_a_member(
+    event: UserEvent, others: Iterable[UserEvent], members: Callable[[], Sequence[Member]]
+) -> Iterator[UserEvent]:
+    """Yield those of the other events that are for at least one member that `event` is for."""
+
+    @cache
+    def chosen(envelope: str) -> set[str]:
+        return chosen_among(members(), envelope)
+
+    return (other for other in others if chosen(other.envelope) & chosen(event.envelope))
+
+
+def find(asked: ItemQuestion, events: Iterable[UserEvent]) -> UserEvent | None:
+    """Return the user event that a question is about, if it is among these."""
+    of_its_time = (event for event in events if event.ltime == asked.ltime)
+    return next((event for event in of_its_time if digest_of(event) == asked.digest), None)

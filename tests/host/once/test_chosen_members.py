@@ -11,12 +11,15 @@ class Site:
 
     def __init__(self, cluster, **table):
         self.cluster, self.calls, self.slow = cluster, [], set()
+        self.broken = set()
         site = self
 
         class Job:
             @hookimpl
             async def user_event(self, agent, event):
                 site.calls.append(f"{agent.name}:{event.payload.decode()}")
+                if site.calls[-1] in site.broken:
+                    raise OSError("disk is full")
                 while event.payload.decode() in site.slow:
                     await agent.sleep(0.1)
 
@@ -58,6 +61,18 @@ def test_events_that_share_a_member_keep_their_order(cluster):
     site.slow.clear()
     cluster.run(5)
     assert [call[3:] for call in site.calls] == ["v1", "v2", "v3"]
+
+
+def test_an_event_waits_for_an_older_one_that_its_member_has_left_to_another(cluster):
+    site = Site(cluster)
+    site.slow, site.broken = {"v1"}, {"n1:v1"}
+    with cluster.errors_allowed():
+        site.send("v1", "n1", "n2")
+        site.send("v2", "n1")
+        assert site.calls == ["n1:v1", "n2:v1"]
+        site.slow.clear()
+        cluster.run(5)
+    assert site.calls[2:] == ["n1:v2"]
 
 
 def test_a_receipt_stands_only_for_events_with_the_same_choice(cluster):

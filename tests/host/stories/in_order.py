@@ -35,6 +35,8 @@ def overtaken_events(record):
                 continue
             for older in takewhile(lambda it, call=call: it.ltime < call.event.ltime, waits):
                 since, until = waits[older]
+                if not _share_a_member(record, older, call):
+                    continue
                 if since < asked_at and call.began < until and not _is_passed(record, older, call):
                     yield f"{call} overtakes {older}, which waits at {life}"
 
@@ -63,6 +65,11 @@ def replaced_events_at_the_end(record):
             for newer in {it.event for it in calls if it.has_worked}:
                 if _has_replaced(life, last.event, newer):
                     yield f"{last} is the last, although {life} has replaced it by {newer}"
+
+
+def _share_a_member(record, event, call):
+    both = (event, call.event)
+    return any(all(record.chosen_during(one, member)[-1] for one in both) for member in call.sees)
 
 
 def _poll_time(record, call):
