@@ -53,6 +53,7 @@ class Writer:
         """Whether `stop` or `finish` has been called."""
         self._needs_write = False
         self._awaiting_next_write: list[Deferred[str]] = []
+        self._awaiting_this_write: list[Deferred[str]] = []
         self._deadline = DiskDeadline(clock, self._report_hanging)
         self._is_writing = False
         self.failure = ""
@@ -88,6 +89,12 @@ class Writer:
             self.write_now()
         return self._deadline.wait(self.written).addErrback(_why_it_hangs)
 
+    def ended(self) -> Deferred[str]:
+        """While a write is under way: fire as `answered` does, but ask for no further one."""
+        ended: Deferred[str] = Deferred()
+        self._awaiting_this_write.append(ended)
+        return self._deadline.wait(lambda: ended).addErrback(_why_it_hangs)
+
     def note(self, failure: str) -> None:
         """Report the outcome of a write or other use of the file; after a failure, plan a retry."""
         self.failure = failure
@@ -118,6 +125,7 @@ class Writer:
         try:
             while self._needs_write:
                 waiting, self._awaiting_next_write = self._awaiting_next_write, []
+                self._awaiting_this_write = waiting
                 self._needs_write = False
                 failure = await self._deadline.watch(Deferred.fromCoroutine(self._write_once()))
                 self.note(failure)
