@@ -14,8 +14,8 @@ pytestmark = pytest.mark.slow
 def load(serf_cluster, receiver):
     """Return a function that starts a cluster whose members all post deploys."""
 
-    def start(size=1, events=("user:deploy",), **table):
-        cluster = serf_cluster(size)
+    def start(size=1, events=("user:deploy",), seed=1, **table):
+        cluster = serf_cluster(size, seed=seed)
         url = f"http://{receiver.address}/"
         cluster.load("webhook", on=cluster.names, url=url, events=list(events), **table)
         return cluster
@@ -183,6 +183,31 @@ def test_a_members_failure_overtakes_a_user_event_that_waits(load, receiver, onc
     receiver.refuses = lambda post: False
     posts = posted(cluster, receiver, 120)
     assert (posts[0], posts[-1], len(posts)) == ("v1", "v2", 2 if once else 4)
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_a_short_outage_keeps_a_user_event_ahead_of_a_later_change(load, receiver, once):
+    cluster = load(1, ["user:deploy", "member-leave"], once=once)
+    cluster.join("n2")
+    receiver.unplug()
+    send(cluster, "v1")
+    cluster.run(2)
+    cluster.simulation.leave("n2")
+    cluster.run(8)
+    receiver.plug_in()
+    cluster.run(60)
+    assert [post["event"] for post in receiver.posts()] == ["user", "member-leave"]
+
+
+def test_equal_events_of_two_clusters_have_different_ids(load, receiver):
+    for seed in (1, 2):
+        cluster = load(seed=seed, once=True)
+        send(cluster, "latest")
+        cluster.run(5)
+        cluster.close()
+    first, second = receiver.posts()
+    assert (first["ltime"], first["text"]) == (second["ltime"], second["text"])
+    assert first["id"] != second["id"]
 
 
 def test_only_members_with_the_once_tags_post_in_order(load, receiver):

@@ -50,12 +50,12 @@ def test_another_member_makes_a_post_that_has_failed(cluster, receiver, table):
 
 
 @in_both_processes
-def test_all_members_retry_under_one_id(cluster, receiver, table, own_process):
+def test_each_member_retries_under_an_id_of_its_own(cluster, receiver, table, own_process):
     cluster.load("webhook", on=cluster.names, event_retries=1, own_process=own_process, **table)
     receiver.answer = (403, {})
     send(cluster, "v1")
     cluster.run(30)
-    assert list(Counter(post["id"] for post in receiver.posts()).values()) == [6]
+    assert list(Counter(post["id"] for post in receiver.posts()).values()) == [2, 2, 2]
     assert "did not accept user event 'deploy': " in cluster.log
     assert "SECRET" not in cluster.log
 
