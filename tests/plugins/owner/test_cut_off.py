@@ -69,6 +69,18 @@ def test_a_member_that_has_lost_the_others_one_by_one_takes_over(serf_cluster):
     assert programs.running == {"db@n3"}
 
 
+def test_a_smaller_site_takes_over_when_the_larger_one_is_lost(serf_cluster):
+    """The site cannot tell that from a partition, so only a quorum keeps it from starting."""
+    cluster = serf_cluster(5)
+    programs = Programs(cluster)
+    programs.load("owner", {"db": table("db", prefer=cluster.names)}, on=cluster.names)
+    cluster.run(60)
+    for name in ("n1", "n2", "n3"):
+        programs.crash(name)
+    cluster.run(60)
+    assert programs.running == {"db@n4"}
+
+
 def test_a_pair_fails_over_although_a_member_without_a_vote_dies_too(serf_cluster):
     cluster = serf_cluster(3)
     programs = Programs(cluster)
