@@ -4,6 +4,7 @@ import json
 import os
 import re
 import subprocess
+import time
 import tomllib
 import urllib.error
 import urllib.parse
@@ -16,7 +17,7 @@ import pytest
 
 from tests.interop.http_requests import get
 from tests.programs import require
-from tests.system.processes import LIMIT, LOCAL, Agents, free_port, run, until_is
+from tests.system.processes import LIMIT, LOCAL, Agents, free_port, run, until, until_is
 
 pytestmark = pytest.mark.interop("prometheus", "promtool")
 
@@ -34,11 +35,13 @@ def block(title: str) -> str:
 
 
 @contextmanager
-def prometheus(folder: Path) -> Iterator[str]:
+def prometheus(folder: Path, rules: str = "") -> Iterator[str]:
     """Run Prometheus with the page's configuration and the folder's targets; yields its address."""
     config = folder / "prometheus.yml"
     scrape = block("prometheus.yml").replace(TARGETS["target"], f"{folder}/targets.json")
-    config.write_text(f"global:\n  scrape_interval: 500ms\n{scrape}")
+    (folder / "rules.yml").write_text(rules)
+    intervals = "global: {scrape_interval: 500ms, evaluation_interval: 500ms}"
+    config.write_text(f"{intervals}\nrule_files: [rules.yml]\n{scrape}")
     address = f"127.0.0.1:{free_port()}"
     argv = [
         require("prometheus"), f"--config.file={config}", f"--storage.tsdb.path={folder}/data",
@@ -118,6 +121,32 @@ def test_prometheus_scrapes_a_cluster_in_which_a_member_fails(
         status, body = get(f"{base}/ready")
         assert status == 503
         assert "isolated" in json.loads(body)["reason"]
+
+
+@pytest.mark.long
+def test_the_alert_on_up_fires_for_a_dead_host(agents: Agents, tmp_path: Path) -> None:
+    port = free_port()
+    file = tmp_path / "targets.json"
+    hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
+    started = []
+    for number, host in enumerate(hosts, 1):
+        plugins = {"metrics": {"listen": f"{host}:{port}"}}
+        if not started:
+            plugins["prometheus_sd"] = TARGETS | {"target": str(file), "port": port}
+        joins = [f"-join={each.bind}" for each in started[:1]]
+        config = {"plugins": plugins}
+        started.append(agents.start("serfd", f"n{number}", LOCAL, *joins, config=config, host=host))
+
+    with prometheus(tmp_path, block("rules.yml").replace("for: 5m", "for: 0s")) as address:
+        until_is("the hosts that are up", lambda: query(address, "sum(up)"), {"": 3})
+        started[2].kill()
+        until("the file tells of the failure", lambda: '"failed"' in file.read_text())
+        failed_at = time.time()
+        # Prometheus applies a changed file within 5 s, and would then mark a dropped target stale.
+        later = f'timestamp(up{{instance="{hosts[2]}:{port}"}} == 0) > bool {failed_at + 15}'
+        until_is("a later scrape", lambda: query(address, later), {"": 1})
+        firing = f'ALERTS{{alertname="SerfdDown",instance="{hosts[2]}:{port}"}}'
+        assert query(address, firing) == {"SerfdDown, firing": 1}
 
 
 def test_a_failed_member_stays_a_target_unlike_one_in_maintenance(

@@ -5,6 +5,8 @@ import socket
 
 import pytest
 
+from tests.interop.dns_server import running
+from tests.programs import require
 from tests.system.hosts import Host, Watch, switch
 from tests.system.processes import (
     until,
@@ -104,6 +106,25 @@ def test_an_address_that_another_machine_has_is_not_taken(nodes):
     until("the address is free", first.has)
     assert "valid_lft forever" not in first.host.ip(f"addr show to {ADDRESS}")
     assert "eth0:serfd" not in first.host.ip(f"addr show to {ADDRESS}")
+
+
+@pytest.mark.parametrize("settings", [{}, {"label": True}], ids=["by default", "with a label"])
+def test_dnsmasq_on_the_interface_answers_at_an_address_without_a_label(nodes, tmp_path, settings):
+    def ask(server):
+        dig = f"{require('dig')} +short +time=1 +tries=2 @{server} shop.test || true"
+        return client.host.run("sh", "-c", dig)
+
+    first, client, _ = nodes
+    dnsmasq = [
+        require("dnsmasq"), "--no-daemon", "--conf-file=/dev/null", "--no-resolv",
+        "--interface=eth0", "--bind-dynamic", "--address=/shop.test/10.1.1.1",
+    ]  # fmt: skip
+    first.configure(**settings)
+    first.start()
+    until("it has the address", first.has)
+    with running(tmp_path, *first.host.prefix, *dnsmasq):
+        until_is("the answer at the host's own address", lambda: ask("10.9.0.1"), "10.1.1.1\n")
+        assert (ask(ADDRESS) == "10.1.1.1\n") == (not settings)
 
 
 def test_an_address_with_a_label_is_renewed_and_removed_like_any_other(nodes):

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socketserver import TCPServer
 from typing import Any, NamedTuple
 
 import pytest
@@ -26,8 +27,8 @@ class Receiver(ThreadingHTTPServer):
 
     daemon_threads = True
 
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
+    def __init__(self, host: str = "127.0.0.1") -> None:
+        super().__init__((host, 0), _Handler)
         self.requests: list[Request] = []
         self.answers: list[tuple[int, Mapping[str, str]]] = []
         """Status and headers of the next answers."""
@@ -37,9 +38,13 @@ class Receiver(ThreadingHTTPServer):
         """Chooses posts that get `refusal` and are not recorded."""
         self.refusal: tuple[int, Mapping[str, str]] = (503, {})
 
+    def server_bind(self) -> None:
+        """Bind without looking up the host's name, as `HTTPServer` would."""
+        TCPServer.server_bind(self)
+
     @property
     def address(self) -> str:
-        return f"127.0.0.1:{self.server_address[1]}"
+        return f"{self.server_address[0]}:{self.server_address[1]}"
 
     def posts(self) -> list[Any]:
         """Return the bodies of the requests since the last call."""
