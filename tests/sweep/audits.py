@@ -106,13 +106,16 @@ class Audit:
         examined = without(whole, without(whole, due))
         self._count("seconds: there is a holder", examined, self.end, least=0.0)
 
-    def backends(self, listings, backends, members, exempt=lambda reader, now: False, servers=()):
+    def backends(
+        self, listings, backends, members, exempt=lambda reader, now: False, servers=(), monitors=()
+    ):
         """No healthy backend is missing from a file or an answer, and no dead one stays in it.
 
         A reader that loses its network or restarts must keep its list, or answer with an error.
         Only one that is cut off together with others may drop the backends of the other side.
         No reader lists a dead backend again that it has dropped, whatever happens to it.
         `servers` are the readers that answer requests; the others write a file.
+        `monitors` keep failed backends, and so must drop only those that they have seen leave.
         """
         truth, judges, had = self.truth, self.shares.judges, {}
         for now, lists in listings:
@@ -134,7 +137,9 @@ class Audit:
                 may_be_last = reader not in servers and able.isdisjoint(backends)
                 can_drop = is_judged and {reader} < able and not may_be_last  # no file is emptied
                 for backend in backends:
-                    if backend in dead:
+                    if backend in dead and (
+                        reader not in monitors or self.saw_leave(reader, backend, now)
+                    ):
                         is_dropped = is_judged and reader in had and backend not in had[reader]
                         is_due = (can_drop or is_dropped) and listed is not None
                         judges("dead backends are not listed", is_due)
@@ -151,6 +156,33 @@ class Audit:
                         yield Complaint(now, f"missing backend: {reader} does not list {backend}")
                 if listed is not None:
                     had[reader] = listed
+
+    def saw_leave(self, reader, backend, now):
+        """Whether a backend is gone because it has left, and no fault kept that from a reader."""
+        for leave in self.truth.during(now, now, {Kind.LEAVE}):
+            if backend in leave.who:
+                around = self.truth.during(leave.since - AFTERMATH, leave.since + STARTUP)
+                faults = [one for one in around if one is not leave]
+                return all(one.who and not {reader, backend} & set(one.who) for one in faults)
+        return False
+
+    def targets(self, listings, monitors, may_drop):
+        """A monitor keeps each target whatever fails, so that `up == 0` can fire for it.
+
+        It may drop one that has left, or for which `may_drop(reader, backend, now)` holds.
+        """
+        had = {}
+        for now, lists in listings:
+            left = self.truth.ailing(now - RECOVERY, now, {Kind.LEAVE})
+            for reader in sorted(monitors):
+                listed = lists.get(reader)
+                if listed is None:
+                    continue
+                for backend in sorted(had.get(reader, ())):
+                    is_due = backend not in left and not may_drop(reader, backend, now)
+                    if self.shares.judges("targets stay listed", is_due) and backend not in listed:
+                        yield Complaint(now, f"dropped target: {reader} no longer lists {backend}")
+                had[reader] = listed
 
     def turns(self, runs, missed, candidates, full_disks=(), quorum=0):
         """Each turn of a `once` job runs once; after a fault twice, or it is logged as missed.

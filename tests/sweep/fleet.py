@@ -26,7 +26,7 @@ from tests.sweep.clock_rates import NodeAtRate
 from tests.sweep.deploys import Deploys
 from tests.sweep.mirrors import Mirrors
 from tests.sweep.mishaps import DISK, PROGRAM, Mishaps
-from tests.sweep.outputs import OUTPUTS, File
+from tests.sweep.outputs import File
 from tests.sweep.ownership import TIMEOUT
 from tests.sweep.plan import NAME, WARM_UP
 from tests.sweep.stand_ins import SweptMachine
@@ -43,7 +43,7 @@ class Machine:
     def __init__(self, fleet, name, folder):
         self.name, self.folder = name, folder
         folder.mkdir()
-        self.output = OUTPUTS[fleet.plan.outputs[name]]
+        self.output = fleet.plan.output_of(name)
         self.edits = Counter()
         self.daemon = self.holding = self.following = self.listed = None
         self.is_ending = self.has_stored = False

@@ -70,15 +70,23 @@ def _names(content):
     return frozenset(name.decode() for name in re.findall(rb"\bn\d+\b", content))
 
 
-# The audits expect a list of the backends that work. By default, some outputs list all.
+_TARGETS = "/v1/prometheus/targets?port=80&tag=pool:web"
 _WORKING = {"statuses": ["alive"], "exclude": ["health=critical", "health=maint"]}
 _WORKING_QUERY = "status=alive&exclude=health=critical&exclude=health=maint"
 
 OUTPUTS = {
     "template": File("template", template=str(Path(__file__).with_name("backends.j2"))),
-    "hosts": File("hosts", **_WORKING),
-    "prometheus_sd": File("prometheus_sd", port=80, **_WORKING),
+    "hosts": File("hosts"),
+    "prometheus_sd": File("prometheus_sd", port=80),
     "dns": Dns(),
     "consul": Http("/v1/health/service/web?passing"),
-    "targets": Http(f"/v1/prometheus/targets?port=80&tag=pool:web&{_WORKING_QUERY}"),
+    "targets": Http(_TARGETS),
 }
+MONITORING = {"prometheus_sd", "targets"}
+"""The outputs that keep a failed backend by default."""
+FILTERED = OUTPUTS | {
+    "hosts": File("hosts", **_WORKING),
+    "prometheus_sd": File("prometheus_sd", port=80, **_WORKING),
+    "targets": Http(f"{_TARGETS}&{_WORKING_QUERY}"),
+}
+"""The same outputs, with the keys that make each list only the backends that work."""

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from serfd.package_files import bundled_plugins
 from serfd.sim.faults import Fault, Kind, draw_faults
 from tests.sweep import deploys, links, mirrors
-from tests.sweep.outputs import OUTPUTS
+from tests.sweep.outputs import FILTERED, OUTPUTS
 
 SIZES = {(3, 3): 400, (4, 5): 480, (6, 9): 100, (10, 20): 16, (21, 50): 4}
 """Of 1,000 runs, how many have a number of machines in this range."""
@@ -60,6 +60,8 @@ class Plan:
     """The backend that has a health check."""
     outputs: dict[str, str]
     """How each machine lists the backends: a key of `OUTPUTS`."""
+    has_defaults: bool = False
+    """Whether the outputs and the webhook lack the keys that have a default."""
     acting: list[str]
     """The machines that have the plugins owner, runner and webhook."""
     has_quorum: bool = False
@@ -70,6 +72,7 @@ class Plan:
     takes: dict[str, float]
     """The seconds that each program runs."""
     durable: bool = False
+    """The webhook's key, unless the plan `has_defaults`."""
     loses_power: bool = False
     """Whether a crash ends the machine's programs too, or only its daemon."""
     late: list[str] = field(default_factory=list)
@@ -160,6 +163,7 @@ class Plan:
             # Neither `settle` nor the end of `gained` may be what keeps two holders apart.
             plan.settle, plan.takes["gained"] = "1s", 7.0
         plan.job_has_quorum = has_quorum and Random(f"{seed} job").random() < 0.5
+        plan.has_defaults = Random(f"{seed} defaults").random() < 0.9
         plan._add_mishaps(Random(f"{seed} mishaps"))
         plan._add_operators(Random(f"{seed} operators"))
         plan._add_deploys(Random(f"{seed} deploys"))
@@ -404,6 +408,14 @@ class Plan:
         racks = bystanders, bystanders, self.names[:third], self.names[-third:]
         return tuple(Random(f"{self.seed} rack").choice(racks))
 
+    def output_of(self, name):
+        outputs = OUTPUTS if self.has_defaults else FILTERED
+        return outputs[self.outputs[name]]
+
+    def readers_by_default(self, outputs):
+        """Return the machines that have one of these outputs with its default keys."""
+        return {name for name in self.names if self.has_defaults and self.outputs[name] in outputs}
+
     def settings(self, name, folder, edits):
         """Return a machine's configuration; `edits` counts the changes of each plugin's table."""
         tags = {"db": "yes"} if name in self.candidates else {}
@@ -414,7 +426,7 @@ class Plan:
                 more["services"] = {"web": {"port": 80, "meta": {"slot": name[1:]}}}
             else:
                 tags |= {"role": "web", "port": "80"}
-        plugins = OUTPUTS[self.outputs[name]].tables(folder)
+        plugins = self.output_of(name).tables(folder)
         if name in self.acting:
             plugins |= self._acting(edits)
         jobs, balancer = deploys.tables(self, name, folder)
@@ -437,10 +449,11 @@ class Plan:
         thing = {
             "gained": ["gained", str(edits["owner"])], "lost": ["lost"],
             "tags": {**among, "health": "(|passing)"} if self.minds_health else among,
-            "quorum": f"majority of {len(self.candidates)}" if self.has_quorum else 0,
             "sticky": self.sticky, "prefer": self.prefer, "settle": self.settle,
         }  # fmt: skip
         things = {"db": thing}
+        if self.has_quorum:
+            thing["quorum"] = f"majority of {len(self.candidates)}"
         if self.witness:
             thing["witnesses"] = [self.witness]
         if self.scores:
@@ -461,7 +474,8 @@ class Plan:
             jobs["once"]["quorum"] = thing["quorum"]
         webhook = {
             "url": "http://receiver.test/", "events": ["user:alert", "member-failed"],
-            "once": True, "once_tags": among, "durable": self.durable, "hook_timeout": "10m",
-            "headers": {"Edit": str(edits["webhook"])},
+            "once": True, "once_tags": among, "headers": {"Edit": str(edits["webhook"])},
         }  # fmt: skip
+        if not self.has_defaults:
+            webhook |= {"durable": self.durable, "hook_timeout": "10m"}
         return {"owner": {"things": things}, "runner": {"jobs": jobs}, "webhook": webhook}

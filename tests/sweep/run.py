@@ -25,7 +25,7 @@ from tests.sweep.fitness import Fitness
 from tests.sweep.fleet import Fleet
 from tests.sweep.links import ROUND_TRIP
 from tests.sweep.mishaps import DISK, MAINTENANCE
-from tests.sweep.outputs import File
+from tests.sweep.outputs import MONITORING, File
 from tests.sweep.ownership import TIMEOUT, Outage, Ownership
 from tests.sweep.plan import TURN, WARM_UP
 from tests.sweep.stand_ins import IN_MEMORY, logging_to
@@ -174,9 +174,14 @@ class Run:
         if plan.has_follower and followers != holders:
             yield Complaint(now, f"followers in the end: {followers}, but {holders} hold")
         healthy = up & set(plan.backends)
+        monitors = plan.readers_by_default(MONITORING)
         for reader, listed in fleet.listings[-1][1].items():
             can_know = healthy and len(up) > 1
-            if audit.shares.judges("lists are exact in the end", can_know) and listed != healthy:
+            expected = healthy
+            if reader in monitors and listed is not None:
+                gone = listed & set(plan.backends) - up
+                expected = healthy | {key for key in gone if not audit.saw_leave(reader, key, now)}
+            if audit.shares.judges("lists are exact in the end", can_know) and listed != expected:
                 yield Complaint(now, f"list in the end: {reader} has {listed and sorted(listed)}")
         full_disks = [one for one in fleet.mishaps.all if one.kind == DISK]
         quorum = self._quorum if plan.job_has_quorum else 0
@@ -191,14 +196,34 @@ class Run:
         def cannot_list(reader, now):
             return any(who == reader and since <= now <= until for who, since, until in excused)
 
-        fleet, audit = self.fleet, self._new_audit(self.shares)
+        def may_drop(reader, backend, now):
+            is_in_maintenance = any(
+                one.who == backend and one.since <= now <= one.until + RECOVERY
+                for one in maintenances
+            )
+            may_be_displaced = backend in plan.movers and len(plan.movers) > 1
+            return is_in_maintenance or may_be_displaced or cannot_list(reader, now)
+
+        def judge(readers):
+            listings = [
+                (now, {reader: lists[reader] for reader in lists if reader in readers})
+                for now, lists in fleet.listings
+            ]
+            return audit.backends(
+                listings, plan.backends, plan.names, cannot_list, servers, monitors
+            )
+
+        fleet, plan, audit = self.fleet, self.plan, self._new_audit(self.shares)
         excused = [*self._spoiled(), *self._early_joins()]
-        for one in fleet.mishaps.all:
-            if one.kind == MAINTENANCE:  # such a backend is not healthy
-                audit.truth.spells.append(Spell(Kind.MUTE, (one.who,), one.since, one.until))
+        maintenances = [one for one in fleet.mishaps.all if one.kind == MAINTENANCE]
         servers = [key for key, one in fleet.machines.items() if not isinstance(one.output, File)]
-        plan = self.plan
-        return audit.backends(fleet.listings, plan.backends, plan.names, cannot_list, servers)
+        monitors = plan.readers_by_default(MONITORING)
+        yield from audit.targets(fleet.listings, monitors, may_drop)
+        hosts_files = plan.readers_by_default({"hosts"})
+        yield from judge(hosts_files)
+        for one in maintenances:  # the other outputs drop such a backend
+            audit.truth.spells.append(Spell(Kind.MUTE, (one.who,), one.since, one.until))
+        yield from judge(set(plan.names) - hosts_files)
 
     def _spoiled(self):
         """Yield the machines that have lost their file or cannot write it, and for which time."""

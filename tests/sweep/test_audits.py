@@ -83,6 +83,26 @@ def test_a_reader_that_is_cut_off_may_keep_a_dead_backend_but_not_list_it_again(
     assert kinds(audit.backends(listings, ["b", "c"], ABC)) == expected
 
 
+@pytest.mark.parametrize(
+    ("history", "listed", "expected"),
+    [
+        ([(30, "c", "crashed")], {"b", "c"}, set()),
+        ([(30, "c", "crashed")], {"b"}, {"dropped target"}),
+        ([(30, "c", "leaves")], {"b"}, set()),
+        ([(30, "c", "leaves")], {"b", "c"}, {"dead backend"}),
+        ([(30, "c", "leaves")], set(), {"dropped target", "missing backend"}),
+    ],
+)
+def test_a_monitor_keeps_a_target_until_that_leaves(history, listed, expected):
+    audit = Audit(truth(*history), 100)
+    listings = [(20, {"a": {"b", "c"}}), (90, {"a": listed})]
+    complaints = [
+        *audit.backends(listings, ["b", "c"], ABC, monitors={"a"}),
+        *audit.targets(listings, {"a"}, may_drop=lambda *_: False),
+    ]
+    assert kinds(complaints) == expected
+
+
 def test_a_turn_may_be_logged_as_missed_only_after_a_fault():
     calm, crash = Audit(truth(), 100), Audit(truth((19, "a", "crashed")), 100)
     assert kinds(calm.turns({20: []}, {20}, ABC)) == {"lost turn"}

@@ -203,12 +203,16 @@ class OutagePlan:
         if name in self.reporters:
             plugins["webhook"] = {
                 "url": "http://alertmanager.test/api/v2/alerts", "format": "alertmanager",
-                "events": ["problems"], "once": True, "once_tags": {"alerts": "yes"},
+                "once": True, "once_tags": {"alerts": "yes"},
             }  # fmt: skip
             plugins["chat"] = {
-                "plugin": "webhook", "url": f"http://{CHAT}/", "events": ["problems"], "once": True,
+                "plugin": "webhook", "url": f"http://{CHAT}/", "once": True,
                 "once_tags": {"alerts": "yes"},
-            } | ({"format": "slack"} if self.chat == "slack" else {"body": JUDGED})  # fmt: skip
+            }  # fmt: skip
+            if self.chat == "slack":
+                plugins["chat"]["format"] = "slack"
+            else:
+                plugins["chat"] |= {"body": JUDGED, "events": ["problems"]}
             if self.events:
                 events = ["problems", *self.events]
                 plugins["feed"] = plugins["chat"] | {"url": f"http://{FEED}/", "events": events}
