@@ -1,7 +1,7 @@
 """Which changes of tags outlast a restart of serfd."""
 
 import pytest
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
 from serfd.agent.kept_tags import KeptTags
@@ -43,7 +43,7 @@ def test_a_restart_keeps_a_clients_tags_but_none_that_a_plugin_has_set(serf_clus
     cluster = serf_cluster(2, state_dir=str(tmp_path), tags=CONFIGURED)
     agent = agent_of(cluster)
     by_client = {"role": "standby", "ready": "no"}
-    Deferred.fromCoroutine(agent.update_tags_for_client(by_client, delete=["canary"]))
+    agent.update_tags_for_client(by_client, delete=["canary"])
     cluster.run(5)
     agent.update_tags({"ready": "yes", "warm": "yes"})
     cluster.run(5)

@@ -175,6 +175,16 @@ def test_an_event_with_a_choice_reaches_only_those_nodes(cluster):
     assert heard == [[], ["for tags"], ["for nodes"]]
 
 
+@pytest.mark.parametrize("own_process", [False, True])
+def test_changed_tags_outlast_a_restart(serf_cluster, tmp_path, own_process):
+    cluster = serf_cluster(2, state_dir=str(tmp_path))
+    cluster.load("http", tokens=TOKENS, own_process=own_process)
+    assert ask(cluster, "PATCH", "/v1/tags", {"role": "standby"}, token="write").status == 200
+    cluster.restart("n1")
+    cluster.run(10)
+    assert cluster.member("n1", seen_by="n2").tags["role"] == "standby"
+
+
 def test_tags_are_merged(cluster):
     assert ask(cluster, "PATCH", "/v1/tags", {"a": "1", "b": "2"}, token="write").json == {
         "a": "1", "b": "2",
