@@ -58,7 +58,8 @@ def test_applications_meet_and_exchange_events_queries_and_tags() -> None:
             assert isinstance(joined, MemberEvent)
             assert [member.name for member in joined.members] == ["a"]
 
-            await a.user_event("deploy", b"1.2", coalesce=False)
+            await a.user_event("deploy", b"not for b", nodes=["a"])
+            await a.user_event("deploy", b"1.2", nodes=["b"])
             event = await anext(events)
             assert isinstance(event, UserEvent)
             assert (event.name, event.payload) == ("deploy", b"1.2")

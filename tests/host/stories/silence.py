@@ -103,6 +103,10 @@ def _is_in_call(life, moment):
 def _unnamed_callers(record, life, status, since):
     for call in record.calls:
         is_awaited = call.began < since and status.at < min(call.ended, call.life.stopping_at)
+        # A member may wait for one that waits in turn, and several choices may be in a call.
+        is_awaited &= all(record.chosen_during(call.event, life.member))
+        calls = (other for other in record.calls if other.began < status.at and since < other.ended)
+        is_awaited &= all(other.event.choice == call.event.choice for other in calls)
         if is_awaited and record.reaches(call, life.member):
             waits = [it.cause for it in status.problems if it.kind == ONCE_WAIT]
             if waits and call.life.member not in waits[0]:
