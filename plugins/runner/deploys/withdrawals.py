@@ -154,9 +154,16 @@ class Withdrawals:
 
         Does nothing if a deploy has withdrawn the service already.
         """
-        if not self.of(self._service_by_job[job]):
-            reason = "it may have missed a deploy, and returns when it has the right version"
-            self.put(replace(self.new("", job), step=HELD, reason=reason))
+        reason = "it may have missed a deploy, and returns when it has the right version"
+        hold = replace(self.new("", job), step=HELD, reason=reason)
+        earlier = self.of(self._service_by_job[job])
+        # Another plugin may since have set the tag that implies the service. A hold on the service
+        # alone hides no such instance.
+        too_narrow = [old for old in earlier if old.step == HELD and old.service != hold.service]
+        if not earlier or (earlier == too_narrow and not hold.service):
+            self.put(hold)
+            for old in too_narrow:
+                self.release(old)
 
     def is_held(self, service: str) -> bool:
         """Whether a service is kept out of use because this member may have missed a deploy."""
