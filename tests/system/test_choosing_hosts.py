@@ -3,20 +3,27 @@
 import json
 import signal
 import sys
+from contextlib import closing
 
 import pytest
 
 from tests.interop.released_nodes import serfctl, start_release
 from tests.releases.sources import LAST, last_release_in
+from tests.system.pages import Reader, blocks
 from tests.system.processes import SERFCTL, agents, all_see_exactly, run, until, until_is
-from tests.system.test_pages import first, reader
 
-__all__ = ["agents", "reader", "start_release"]
+__all__ = ["agents", "start_release"]
 
 pytestmark = pytest.mark.daemon
 
 GUIDE = "guides/choosing-hosts.md"
 NOTE = "read -r version; echo $SERF_SELF_NAME:$version >> runs"
+
+
+@pytest.fixture
+def reader(tmp_path):
+    with closing(Reader(tmp_path)) as reader:
+        yield reader
 
 
 def config(role, *more):
@@ -38,7 +45,9 @@ def runs(folder):
 @pytest.mark.parametrize("is_mixed", [False, pytest.param(True, marks=pytest.mark.interop("serf"))])
 def test_the_guide(reader, tmp_path, is_mixed):
     for number, name in enumerate(["web1", "web2", "db1"], 7):
-        reader.start(name, f"10.0.0.{number}", f'tags.role = "{name[:-1]}"\n{first(GUIDE)}')
+        reader.start(
+            name, f"10.0.0.{number}", f'tags.role = "{name[:-1]}"\n{blocks(GUIDE)[0].text}'
+        )
     if is_mixed:
         last = f"PYTHONPATH={last_release_in(tmp_path / LAST)} {sys.executable} -m serfd.daemon"
         for number, program in enumerate(["serf", last], 20):
@@ -112,7 +121,7 @@ def test_serf_and_the_last_release_are_named_and_run_no_handler_of_the_name(
         agent.signal(signal.SIGKILL)
     for name, role in ("n4", "web"), ("n5", "db"):
         late = agents.start("serfd", name, config=config(role))
-        assert serfctl(late, f"join -replay {serf.gossip_addr}").returncode == 0
+        assert serfctl(late, f"join -replay {serf.bind}").returncode == 0
     assert serfctl(serf, "event deploy last").returncode == 0
     expected = "n1:v1 n1:v2 n1:v2 n3:last n4:last n4:v1 n4:v2 n5:last"
     until_is("the runs", lambda: runs(tmp_path), expected.split())

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.errors import CommandError
-from tests.features.overview.test_event_wait import hooks, start
+from tests.features.overview.jobs import hooks, start
 from tests.features.overview.waiting import Client
 from tests.serf_agents import as_serf_agent
 

@@ -3,60 +3,87 @@
 import msgpack
 import pytest
 
+from serfd.agent.last_run import Boot
 from serfd.client.envelopes import envelope
 from serfd.events import UserEvent
 from serfd.host.durable.journal_file import decode, encode
-from tests.host.durable.test_default_delivery import failed, kill, reboot, restart, send, start
+from serfd.testing.virtual_machine import VirtualMachine
 from tests.host.snapshots import snapshots
+from tests.host.triage.operating import Operator
 
-__all__ = ["reboot", "snapshots", "start"]
+__all__ = ["snapshots"]
 
 pytestmark = pytest.mark.usefixtures("snapshots")
 WEB = envelope("deploy", None, {"role": "web"})
 
 
-def send_to(op, node, payload, *, coalesce=False):
-    name = envelope(payload, [node], None)
-    op.cluster.simulation.user_event("n2", name, payload.encode(), coalesce=coalesce)
-    op.wait()
+@pytest.fixture
+def op(serf_cluster, tmp_path):
+    """The `Operator` of a plugin that runs on n1."""
+    cluster = serf_cluster(2, state_dir=str(tmp_path))
+    with cluster.errors_allowed():
+        op = Operator(cluster)
+        cluster.load(op.plugin)
+        op.wait()
+        yield op
+        cluster.close()
+
+
+def send(op, name, payload):
+    op.cluster.simulation.user_event("n2", name, payload.encode())
+    op.wait(3)
+
+
+def kill(op):
+    op.cluster.simulation.kill("n1")
+    op.cluster._hosts["n1"].end()
+
+
+def done_after_restart(op, **tags):
+    op.cluster.restart("n1", tags=tags)
+    op.wait(3)
+    return [what for what in op.done if what != "service"]
 
 
 @pytest.mark.parametrize("reboots", [False, True])
-def test_a_missed_event_runs_or_is_listed_only_where_it_was_chosen(start, reboot, reboots):
-    op = start()
+def test_a_missed_event_runs_or_is_listed_only_where_it_was_chosen(op, monkeypatch, reboots):
+    def boot(machine):
+        return Boot("second boot", float(machine.reactor.seconds()))
+
     kill(op)
-    send_to(op, "n1", "mine")
-    send_to(op, "n2", "theirs")
-    op.wait(5)
+    send(op, envelope("deploy", ["n1"], None), "mine")
+    send(op, envelope("deploy", ["n2"], None), "theirs")
     if reboots:
-        reboot()
-    restart(op)
-    assert (op.done, failed(op)) == (([], ["mine"]) if reboots else (["mine"], []))
+        monkeypatch.setattr(VirtualMachine, "boot", boot)
+    assert done_after_restart(op) == ([] if reboots else ["mine"])
+    assert op.states() == {"mine": "failed" if reboots else "handled"}
+    assert op.rows()["mine"]["name"] == "deploy"
 
 
-def test_a_stored_event_runs_once_although_the_member_has_lost_the_tag(start):
-    op = start()
+def test_a_stored_event_runs_although_the_member_has_lost_the_tag(op):
     op.cluster.update_tags("n1", role="web")
     op.slow = {"running"}
-    send(op, "running")
-    op.cluster.simulation.user_event("n2", WEB, b"v1")
-    op.wait(2)
+    send(op, "other", "running")
+    send(op, WEB, "v1")
     kill(op)
     op.slow.clear()
-    restart(op)
-    assert ("role" in op.cluster.member("n1").tags, op.done.count("v1")) == (False, 1)
+    assert done_after_restart(op, role="db") == ["v1"]
 
 
-def test_no_replay_revives_an_event_that_the_member_has_declined(start):
-    op = start()
-    op.cluster.simulation.user_event("n2", WEB, b"v1")
-    op.wait(2)
+def test_no_replay_revives_an_event_that_the_member_has_declined(op):
+    send(op, WEB, "v1")
     kill(op)
-    op.cluster.simulation.user_event("n2", WEB, b"v2")
-    op.wait(5)
-    op.cluster.restart("n1", tags={"role": "web"})
-    op.wait(3)
-    assert [what for what in op.done if what != "service"] == ["v2"]
+    send(op, WEB, "v2")
+    assert done_after_restart(op, role="web") == ["v2"]
+
+
+def test_the_event_of_a_crowded_plugin_keeps_its_name_and_choice(op, monkeypatch):
+    agent = op.cluster._hosts["n1"].daemon.agent
+    monkeypatch.setattr(agent.plugin_host, "crowded", lambda: ["job"])
+    agent.user_event(envelope("deploy", ["n2"], None), plugin="job")
+    op.wait()
+    heard = [[event.name for event in op.cluster.user_events(name)] for name in ("n1", "n2")]
+    assert heard == [[], ["deploy"]]
 
 
 def test_the_journal_keeps_the_envelope_and_opens_none_that_was_stored_as_a_name():
