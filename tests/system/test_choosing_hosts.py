@@ -45,9 +45,8 @@ def runs(folder):
 @pytest.mark.parametrize("is_mixed", [False, pytest.param(True, marks=pytest.mark.interop("serf"))])
 def test_the_guide(reader, tmp_path, is_mixed):
     for number, name in enumerate(["web1", "web2", "db1"], 7):
-        reader.start(
-            name, f"10.0.0.{number}", f'tags.role = "{name[:-1]}"\n{blocks(GUIDE)[0].text}'
-        )
+        settings = f'tags.role = "{name[:-1]}"\n{blocks(GUIDE)[0].text}'
+        reader.start(name, f"10.0.0.{number}", settings)
     if is_mixed:
         last = f"PYTHONPATH={last_release_in(tmp_path / LAST)} {sys.executable} -m serfd.daemon"
         for number, program in enumerate(["serf", last], 20):
