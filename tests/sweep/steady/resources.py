@@ -131,7 +131,7 @@ class Resource(Subject):
         self.site.failing.add((self.holder, "check", "ip"))
         return [self.others] if "give_up_after" in self.drawn else []
 
-    @situation(needs="give_up_after", is_fault=True)
+    @situation(is_fault=True)
     def holder_gives_up_and_all_reload(self):
         self.site.failing.add((self.holder, "gained"))
         self.reload(self.holder, "broken")
@@ -140,7 +140,7 @@ class Resource(Subject):
         self.reload(POOL)
         return [[self.holder], successors, successors]
 
-    @situation(needs="give_up_after", is_fault=True)
+    @situation(is_fault=True)
     def holder_dies_and_one_cannot_start(self):
         self.site.failing.update((member, "gained") for member in self.others[:-1])
         self.cluster.fail(self.holder)
