@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from tests.releases.holdings import holders
 from tests.releases.sources import ROOT, last_release_in
 from tests.system.processes import agents, all_see, until_is
 
@@ -12,20 +13,6 @@ __all__ = ["agents"]
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 RESOURCES = [f"r{number}" for number in range(8)]
-
-
-def holders(log):
-    """Return the member that runs each resource. Fails if two have ever run one together.
-
-    All programs append to one file, so the order of its lines is the order of the events.
-    """
-    found = {}
-    for what, resource, name, _ in map(str.split, log.splitlines()):
-        if what == "gained":
-            assert found.setdefault(resource, name) == name, f"two have run {resource}:\n{log}"
-        elif found.get(resource) == name:
-            del found[resource]
-    return found
 
 
 def test_a_voter_that_is_rolled_back_renews_all_leases_and_takes_them_over(agents, tmp_path):

@@ -6,8 +6,8 @@ import time
 import pytest
 
 from tests.plugins.webhook.receivers import receiver
+from tests.releases.holdings import holders
 from tests.releases.sources import ROOT, last_release_in
-from tests.releases.test_mixed_leases import holders
 from tests.system.processes import agents, all_see_exactly, until, until_is
 
 __all__ = ["agents", "receiver"]
