@@ -17,6 +17,8 @@ Severity: TypeAlias = Literal["error", "warning"]
 
 TEXT_MAX = 512
 """Characters that are kept of a cause, a remedy or an entry."""
+PRINTED = "; it printed: "
+"""In a cause, this comes before a program's output, which not every client may see."""
 
 
 class NodeProblem(Struct, frozen=True):

@@ -3,6 +3,8 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
+from serfd.problems import PRINTED
+
 WITHHELD: Final = "the error is shown to root, and to users with the right 'read'"
 
 _KINDS_WITHOUT_PAYLOADS: Final = frozenset({
@@ -16,8 +18,9 @@ _KINDS_WITHOUT_PAYLOADS: Final = frozenset({
 
 
 def withhold_errors(problems: Iterable[dict[str, Any]], remedy: str = WITHHELD) -> None:
-    """Replace the texts of the problems that handlers have; each is a map of its fields."""
+    """Hide handlers' errors and programs' output in problems; each is a map of its fields."""
     for problem in problems:
+        problem["cause"] = problem["cause"].partition(PRINTED)[0]
         if problem["kind"] not in _KINDS_WITHOUT_PAYLOADS:
             name = f"{problem['kind']} {problem['subject']}".strip()
             problem["cause"] = f"{name} has a problem"

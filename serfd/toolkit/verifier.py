@@ -20,7 +20,7 @@ from serfd.http.exchange import Url, tls_context
 from serfd.http.fetch import Request, fetch
 from serfd.limits import Backoff
 from serfd.net.timer import Timer
-from serfd.problems import NodeProblem, ProblemSlot
+from serfd.problems import PRINTED, NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import as_one_line, last_lines
 from serfd.toolkit.file_digest import BLANK, digests_in
@@ -40,7 +40,6 @@ OUTAGE_AFTER = Seconds(60.0)
 STDERR_SHOWN_MAX = 250
 """Characters from the end of a failed command's standard error that `serfctl status` shows."""
 
-_PRINTED = "; it printed: "
 _CREDENTIALS = re.compile(r"""(?<![^\s'"])[^\s'":/]+:(?!//)\S*@""")
 """Matches the user and the password of a URL that lacks its scheme."""
 
@@ -266,7 +265,7 @@ class Verifier:
             # Not the standard output, which may be a whole configuration with its secrets.
             stderr = _without_secrets(result.stderr.decode("utf-8", "backslashreplace"))
             output = as_one_line(last_lines(stderr.encode()), STDERR_SHOWN_MAX)
-            printed = _PRINTED + output if output else ""
+            printed = PRINTED + output if output else ""
             raise _NoAnswerError(f"the command failed: {result.status_text}{printed}")
         return result.stdout
 
@@ -278,10 +277,10 @@ def _without_secrets(text: str) -> str:
 
 def _gist(why: str) -> tuple[str, str]:
     """Return why there is no answer, and what the program has printed apart from numbers."""
-    reason, _, output = why.partition(_PRINTED)
+    reason, _, output = why.partition(PRINTED)
     return reason, re.sub(r"\d+", "", output)
 
 
 def _headline(problem: NodeProblem) -> tuple[str, bool]:
     """Return what must change for a problem to be logged again; the output may change often."""
-    return problem.cause.partition(_PRINTED)[0], problem.is_outage
+    return problem.cause.partition(PRINTED)[0], problem.is_outage

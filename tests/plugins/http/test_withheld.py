@@ -27,6 +27,17 @@ def cluster(serf_cluster):
     return cluster
 
 
+def test_the_output_of_a_files_check_needs_a_name(cluster, tmp_path):
+    (tmp_path / "lb.j2").write_text("password hunter2")
+    files = {"template": str(tmp_path / "lb.j2"), "target": str(tmp_path / "lb.cfg")}
+    cluster.load("template", **files, check="cat {}; exit 1")
+    cluster.run(10)
+    anonymous = ask(cluster, "GET", "/v1/status")
+    named = ask(cluster, "GET", "/v1/status", token="read")
+    assert "its check failed" in str(anonymous.json)
+    assert ("hunter2" in str(anonymous.json), "hunter2" in str(named.json)) == (False, True)
+
+
 def test_an_anonymous_stream_marks_payloads_as_withheld(cluster):
     anonymous, named = follow(cluster), follow(cluster, token="read")
     cluster.user_event("login", "hunter2")
