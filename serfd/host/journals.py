@@ -67,7 +67,7 @@ class Journals:
         failures.takes_new = stores_failures(plugin)
         self._open[name] = _Open(mailbox, failures)
         adopt_old_failures(self._agent, folder, book, failures, mailbox)
-        is_resumed = self._last_run.resumes(name) and keeping_of(plugin).user_events
+        is_resumed = self._last_run.resumes(name) and keeping_of(plugin).any_user_events
         left = {}
         if mailbox and not plugin.durable:
             restart = Restart(boot, is_resumed, exits_in(folder))
@@ -92,7 +92,8 @@ class Journals:
 
         def vouch(_: object = None) -> None:
             # Rows that could not be read would seem new to the next daemon.
-            is_stored = keeping.user_events and journal.is_loaded and plugin.name in self._open
+            is_open = journal.is_loaded and plugin.name in self._open
+            is_stored = keeping.any_user_events and is_open
             self._last_run.set_stored(plugin.name, is_stored=is_stored)
 
         # The events that are too old must be off the file first.

@@ -25,11 +25,18 @@ class Keeping(NamedTuple):
     posted: frozenset[str] | None = None
     """For a webhook, the filters of the user events that it posts. It gets no others, and the
     time of their arrival is stored too."""
+    chosen_events: bool = False
+    """Whether those for chosen members are stored without `user_events`: nobody may stand in."""
 
     @property
     def marks(self) -> bool:
         """Whether the journal must say which user events have begun."""
         return self.user_events and not self.is_durable
+
+    @property
+    def any_user_events(self) -> bool:
+        """Whether all user events are stored, or some."""
+        return self.user_events or self.chosen_events
 
     def wants(self, event: UserEvent) -> bool:
         """Return whether a user event may enter the mailbox."""
@@ -37,6 +44,8 @@ class Keeping(NamedTuple):
 
     def stores(self, event: Pending) -> bool:
         """Return whether an event gets a row in the journal."""
+        if self.chosen_events and isinstance(event, UserEvent) and event.envelope:
+            return True
         return self.user_events if isinstance(event, UserEvent | Lost) else self.changes
 
 
@@ -52,7 +61,11 @@ def keeping_of(plugin: LoadedPlugin) -> Keeping:
         guards_hook &= not is_in_order  # `once` repeats a post that a crash has cut off
         is_stored = is_script or is_in_order or (guards_hook and not has_stand_ins(plugin))
         return Keeping(
-            user_events=is_stored, changes=is_script, guards_hook=guards_hook, posted=posted
+            user_events=is_stored,
+            changes=is_script,
+            guards_hook=guards_hook,
+            posted=posted,
+            chosen_events=guards_hook and plugin.options.once,
         )
     is_durable = plugin.options.durable
     return Keeping(

@@ -173,3 +173,24 @@ def test_a_failure_is_found_on_a_member_that_has_lost_the_tag_since(site, hooks,
     if restarts:
         client.cluster.restart("n3")
     assert client.look_up(tags=WEB).states == {"n2": "handled", "n3": "failed"}
+
+
+@pytest.mark.parametrize("choice", [{}, {"tags": WEB}])
+def test_an_asker_that_was_down_learns_of_a_leave_from_the_others(site, hooks, choice):
+    client = site()
+    hooks.broken = {"n3"}
+    client.cluster.fail("n1")
+    Client(client.cluster, "n2").wait(**choice)
+    client.cluster.leave("n3")
+    client.pass_time(30)
+    client.cluster.restart("n1")
+    wait = client.look_up(**choice)
+    assert (wait.result, wait.detail("n3")) == ("unknown", "it has left")
+
+
+def test_the_result_is_unknown_if_no_member_is_chosen_any_more(site):
+    client = site()
+    client.wait(tags=WEB)
+    for member in "n2", "n3":
+        client.cluster.restart(member, tags={"role": "spare"})
+    assert client.look_up(tags=WEB).result == "unknown"

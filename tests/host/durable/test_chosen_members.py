@@ -77,6 +77,33 @@ def test_no_replay_revives_an_event_that_the_member_has_declined(op):
     assert done_after_restart(op, role="web") == ["v2"]
 
 
+@pytest.mark.parametrize("how", ["kill", "stop", "reboot"])
+def test_with_once_an_event_for_one_member_runs_or_is_listed(op, monkeypatch, how):
+    def boot(machine):
+        return Boot("second boot", float(machine.reactor.seconds()))
+
+    op.cluster.reload("job", once=True)
+    op.cluster.load(op.plugin, on="n2", once=True)
+    mine = envelope("deploy", ["n1"], None)
+    op.slow = {"running"}
+    send(op, mine, "running")
+    send(op, mine, "waiting")
+    op.cluster.stop("n1") if how == "stop" else kill(op)
+    op.slow.clear()
+    send(op, mine, "missed")
+    send(op, envelope("deploy", ["n1", "n2"], None), "shared")
+    op.wait(20)
+    if how == "reboot":
+        monkeypatch.setattr(VirtualMachine, "boot", boot)
+    done_after_restart(op)
+    op.wait(10)
+    assert op.done.count("shared") == 1
+    state = "failed" if how == "reboot" else "handled"
+    assert op.states() == {"shared": "handled"} | dict.fromkeys(
+        ["running", "waiting", "missed"], state
+    )
+
+
 def test_the_event_of_a_crowded_plugin_keeps_its_name_and_choice(op, monkeypatch):
     agent = op.cluster._hosts["n1"].daemon.agent
     monkeypatch.setattr(agent.plugin_host, "crowded", lambda: ["job"])

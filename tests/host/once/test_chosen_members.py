@@ -2,8 +2,10 @@
 
 import pytest
 
+from plugins.webhook.events.ledger import key_of
 from serfd.client.envelopes import envelope
-from serfd.hooks import hookimpl
+from serfd.hooks import UserEvent, hookimpl
+from serfd.host.once.sightings import digest_of
 
 
 class Site:
@@ -80,6 +82,14 @@ def test_a_receipt_stands_only_for_events_with_the_same_choice(cluster):
     site.send("v1", "n2", "n3", coalesce=True, wait=0.1)
     site.send("v2", "n2", coalesce=True, wait=10)
     assert [call[3:] for call in site.calls] == ["v1", "v2"]
+
+
+def test_the_last_release_cannot_claim_an_event_that_it_takes_for_a_plain_one():
+    name = envelope("deploy", ["n1"], None)
+    chosen = UserEvent(7, "deploy", b"v1", coalesce=False, envelope=name)
+    unopened = UserEvent(7, name, b"v1", coalesce=False)
+    assert digest_of(chosen) != digest_of(unopened)
+    assert key_of("user", chosen) != key_of("user", unopened)
 
 
 def test_a_stop_does_not_leave_an_event_to_members_that_are_not_chosen(cluster):
