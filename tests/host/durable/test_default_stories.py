@@ -62,6 +62,25 @@ def test_a_new_daemon_syncs_the_event_that_a_killed_one_has_just_stored():
     assert waiting in fleet.record.lives[-1].listed
 
 
+@pytest.mark.slow
+def test_an_event_waits_for_its_senders_last_one_on_a_member_that_has_just_rebooted():
+    story = DefaultStory(7291)  # the state that brings the missing event must not end the wait
+    assert story.play() == [], story.diary
+
+
+def test_a_member_lists_missed_events_although_a_full_disk_has_kept_its_peers_off_the_snapshot():
+    with HostFleet(Setup(size=1, once=False, durable=False), seed=1) as fleet:
+        fleet.fill_disk("n1", 10)
+        fleet.add()
+        fleet.run(5)
+        fleet.stop("n1", down_for=10)
+        fleet.run(5)
+        missed = fleet.send("n2", "job", coalesces=False)
+        fleet.run(40)
+        fleet.take_stock()
+    assert fleet.record.lives[-1].listed == {missed}
+
+
 FAULTS = {
     "doubled_calls": {"serfd.host.journals.may_run": lambda *_: True},
     "vanished_events": {"serfd.host.journals.list_left_over": lambda *_: 0},
