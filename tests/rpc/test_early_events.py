@@ -1,7 +1,9 @@
 """Just after the daemon's start, the command `event` waits for a join that is under way."""
 
+import gc
+
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import DebugInfo, Deferred
 from twisted.internet.task import deferLater
 
 from serfd.errors import JoinFailed
@@ -111,15 +113,22 @@ def test_a_kill_right_after_the_reply_loses_no_event(cluster, restart):
     assert handled.count(b"new") == 1
 
 
-@pytest.mark.parametrize("disk_takes", [0.2, 60])
+@pytest.mark.slow
+@pytest.mark.parametrize("disk_takes", [0.2, 2])
 def test_the_reply_waits_briefly_until_the_event_is_stored(cluster, serve, disk_takes, monkeypatch):
     class Jobs:
         @hookimpl
         def user_event(self): ...
 
+    def errors_in(info):
+        return [info.failResult] if info.failResult else []
+
     def run_late(_pool, function, *args):
         return deferLater(agent.reactor, disk_takes, function, *args)
 
+    gc.collect()  # what earlier tests have left
+    unhandled = []
+    monkeypatch.setattr(DebugInfo, "__del__", lambda info: unhandled.extend(errors_in(info)))
     cluster.load(Jobs, "jobs")
     agent = cluster._hosts["n1"].daemon.agent
     client = Client(serve(agent=agent), cluster).shake_hands()
@@ -130,8 +139,9 @@ def test_the_reply_waits_briefly_until_the_event_is_stored(cluster, serve, disk_
     assert client.received() == []
     cluster.simulation.pass_time(0.1)
     assert client.received() == SENT
-    with cluster.errors_allowed():
-        cluster.run(disk_takes)
+    cluster.run(disk_takes)
+    gc.collect()
+    assert unhandled == []
 
 
 def test_events_behind_a_waiting_one_are_sent_although_their_client_has_gone(cluster, restart):
