@@ -7,9 +7,11 @@ from tests.features.overview.choice_stories import ChosenWaitStory
 
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(4, 40)]
+UNKNOWN_TAGS = pytest.param(2080, marks=pytest.mark.slow)
+"""The sender has restarted, and knows only the name of a chosen member that has just left."""
 
 
-@pytest.mark.parametrize("seed", FIRST + FURTHER)
+@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, UNKNOWN_TAGS])
 def test_the_invariants_hold(seed):
     story = ChosenWaitStory(seed)
     assert story.play() == [], story.diary

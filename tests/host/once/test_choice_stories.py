@@ -7,9 +7,11 @@ from tests.host.once.choice_stories import ChosenOrderStory
 
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(4, 40)]
+CHAIN = pytest.param(2018, marks=pytest.mark.slow)
+"""A member waits for one that was not chosen for its event, and that waits for a third."""
 
 
-@pytest.mark.parametrize("seed", FIRST + FURTHER)
+@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, CHAIN])
 def test_the_invariants_hold(seed):
     story = ChosenOrderStory(seed)
     assert story.play() == [], story.diary
