@@ -34,7 +34,10 @@ class WriteAheadLog:
             self._fd = os.open(self.path, os.O_RDWR)
         with suppress(OSError):  # opening a mailbox must not need room on the disk
             self.rewrite()  # an earlier process may have ended after a failed sync
-            self.sync()  # or have been killed before it could sync its last changes
+            try:
+                self.sync()  # or have been killed before it could sync its last changes
+            except OSError:
+                self.rewrite()  # the next sync then covers the hole, or reports the failure
 
     def sync(self) -> None:
         """Sync the log, without holding up those who change it meanwhile. Raises OSError."""
