@@ -135,6 +135,16 @@ def test_a_request_over_http_keeps_its_choice(cluster):
     assert list(starts(cluster)) == ["n3"]
 
 
+@pytest.mark.parametrize("choice", [{"nodes": ["n3", "m2"]}, {"tags": {"role": "wbe"}}], ids=str)
+def test_a_mistyped_choice_over_http_is_refused(cluster, choice):
+    load(cluster, unsigned=True)
+    cluster.load("http", tokens=TOKENS)
+    body = {"job": "deploy", **choice}
+    assert ask(cluster, "POST", "/v1/runner/run", body, token="write").status == 403
+    cluster.run(5)
+    assert starts(cluster) == {}
+
+
 def test_a_request_in_an_event_for_chosen_members_is_refused(cluster):
     load(cluster)
     cluster.user_event(envelope("run", ["n1"], None), request(cluster))
