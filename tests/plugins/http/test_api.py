@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from twisted.internet.defer import Deferred
 
 import serfd
 from plugins import http
@@ -183,6 +184,20 @@ def test_changed_tags_outlast_a_restart(serf_cluster, tmp_path, own_process):
     cluster.restart("n1")
     cluster.run(10)
     assert cluster.member("n1", seen_by="n2").tags["role"] == "standby"
+
+
+def test_an_event_is_accepted_only_when_it_is_stored(serf_cluster, tmp_path, monkeypatch):
+    cluster = serf_cluster(1, state_dir=str(tmp_path))
+    agent = cluster.load("http", tokens=TOKENS)._agent._agent
+    written = Deferred()
+    monkeypatch.setattr(agent.plugin_host, "storing", lambda: [written])
+    client = Client(cluster)
+    client.send("POST", "/v1/events", {"name": "deploy"}, token="write", settles=False)
+    cluster.simulation.pass_time(0.1)
+    assert not client.received()
+    written.callback("")
+    cluster.simulation.pass_time(0.1)
+    assert client.received().startswith(b"HTTP/1.1 202")
 
 
 def test_tags_are_merged(cluster):
