@@ -16,7 +16,7 @@ def agent_of(cluster: SerfCluster) -> Agent:
     """Return the agent of n1, with the doctor that a real daemon gives it."""
     agent, config = cluster._hosts["n1"].daemon.agent, cluster.simulation.config
     join = ClusterJoin(agent, config, agent.reactor, rng=Random(1))
-    agent.examine = Doctor(agent, config.gossip, join, Random(1)).examine
+    agent.examine = Doctor(agent, agent.registry, config.gossip, join, Random(1)).examine
     return agent
 
 

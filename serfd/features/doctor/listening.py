@@ -7,8 +7,9 @@ from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.error import ConnectError, ConnectionRefusedError
 
 from serfd.address import unmap_host
+from serfd.agent.agent import Agent
 from serfd.events import Instance
-from serfd.features.agent import FullAgent
+from serfd.features.services.registry import Registry
 from serfd.net.dial import dial
 from serfd.problems import NodeProblem
 
@@ -16,13 +17,13 @@ CONNECT_TIMEOUT = 3.0
 """Seconds after which a connection to an instance's announced address is given up."""
 
 
-def checked_at_loopback(agent: FullAgent) -> list[Instance]:
+def checked_at_loopback(agent: Agent, registry: Registry) -> list[Instance]:
     """Return own instances whose check passes on loopback, but that announce another host."""
     member = agent.member(agent.name)
     assert member is not None
     local = {
         (instance_id, port)
-        for instance_id, host, port in agent.registry.passing_targets()
+        for instance_id, host, port in registry.passing_targets()
         if _is_loopback(host)
     }
     found = (

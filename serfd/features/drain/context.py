@@ -1,6 +1,6 @@
 """`DrainContext`: the node as its drains use it."""
 
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
@@ -9,6 +9,7 @@ from serfd.agent.asking import Carrier, NoAnswer
 from serfd.agent.running_node import RunningNode
 from serfd.agent.view.catalog import Catalog
 from serfd.events import Instance
+from serfd.features.drain.held_resources import HeldResources
 from serfd.features.drain.readers import Readers
 from serfd.features.drain.topic import DRAINS
 from serfd.features.services.registry import Registry
@@ -16,9 +17,6 @@ from serfd.features.services.withdrawals import WHOLE_NODE, Scope
 from serfd.gossip.questions import Question
 from serfd.wire import drain_messages as wire
 from serfd.wire.drain_messages import Counted
-
-if TYPE_CHECKING:
-    from serfd.features.resources.resources import Resources
 
 
 class AgentParts(Carrier, Protocol):
@@ -28,7 +26,7 @@ class AgentParts(Carrier, Protocol):
     def readers(self) -> Readers: ...
 
     @property
-    def resources(self) -> "Resources": ...
+    def resources(self) -> HeldResources: ...
 
     def record(self, kind: str, text: str, member: str = "") -> None: ...
 

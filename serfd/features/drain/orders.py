@@ -6,7 +6,7 @@ clocks say. docs/spec/questions.md has the messages.
 """
 
 import logging
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
@@ -15,14 +15,12 @@ from serfd.agent.surveys import Asker
 from serfd.bounded import BoundedMap
 from serfd.errors import CommandError
 from serfd.features.drain.drains import Drains
+from serfd.features.drain.held_resources import HeldResources
 from serfd.features.drain.order_messages import Ask, MaintenanceOrder, Reply
 from serfd.features.drain.values import ERROR_CODES, DrainState, ShowProgress
 from serfd.features.services.registry import Registry
 from serfd.features.services.withdrawals import requested
 from serfd.problems import printable
-
-if TYPE_CHECKING:
-    from serfd.features.resources.resources import Resources
 
 TICKET_TIME = 10.0
 """Seconds for which a ticket can begin an order."""
@@ -49,7 +47,7 @@ class _Agent(Asker, Protocol):
     def drains(self) -> Drains: ...
 
     @property
-    def resources(self) -> "Resources": ...
+    def resources(self) -> HeldResources: ...
 
     def record(self, kind: str, text: str, member: str = "") -> None: ...
 

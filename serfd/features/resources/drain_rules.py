@@ -5,8 +5,8 @@ living members that were not silent.
 """
 
 from collections.abc import Collection
-from typing import NamedTuple
 
+from serfd.features.drain.held_resources import Obstacle
 from serfd.features.resources.reports import (
     DECIDING,
     HANDING_OVER,
@@ -16,15 +16,6 @@ from serfd.features.resources.reports import (
     Report,
     Reports,
 )
-
-
-class Obstacle(NamedTuple):
-    """A member that a drain waits for before it changes anything."""
-
-    member: str
-    why: str
-    keeps_claim: bool
-    """Whether this node still says that it is deciding, and so makes the others wait."""
 
 
 def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obstacle]:

@@ -30,7 +30,9 @@ class Network(joining.Network):
         for number in range(len(self.agents) + 1, len(self.agents) + count + 1):
             agent, join = self.agent(f"n{number}", f"10.0.0.{number}", **settings)
             self.agents[number] = agent
-            self.doctors[number] = Doctor(agent, agent._config.gossip, join, Random(number))
+            self.doctors[number] = Doctor(
+                agent, agent.registry, agent._config.gossip, join, Random(number)
+            )
             agent.history.start("")
             agent.join([f"10.0.0.{each}" for each in range(1, number)])
             self.run(1)
