@@ -19,8 +19,8 @@ from typing import NamedTuple
 from cluster import Agent, announce, free_port, row, until
 from dns import SRV, query
 
-from serfd.wire.serf_messages import encode_tags
-from serfd.wire.swim_messages import Alive, encode
+from serfd.protocol.wire.serf_messages import encode_tags
+from serfd.protocol.wire.swim_messages import Alive, encode
 
 RATE = 10
 STALLS = """

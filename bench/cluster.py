@@ -271,11 +271,11 @@ def within(seconds: float, call: Callable[[], object]) -> float:
 
 def announcement(size: int, *, packed: bool, port: int = 7946) -> bytes:
     """A push/pull request that announces `size` members with repeating tags."""
-    from serfd.wire.envelope import Envelope
-    from serfd.wire.push_pull_state import PushPullState
-    from serfd.wire.serf_messages import encode, encode_tags
-    from serfd.wire.stream import seal_stream
-    from serfd.wire.swim_messages import NodeState, encode_push_pull
+    from serfd.protocol.wire.envelope import Envelope
+    from serfd.protocol.wire.push_pull_state import PushPullState
+    from serfd.protocol.wire.serf_messages import encode, encode_tags
+    from serfd.protocol.wire.stream import seal_stream
+    from serfd.protocol.wire.swim_messages import NodeState, encode_push_pull
 
     metas = [
         encode_tags({"role": role, "dc": dc, "version": "1.4.2"}, protocol=5)
@@ -290,7 +290,7 @@ def announcement(size: int, *, packed: bool, port: int = 7946) -> bytes:
     user = encode(PushPullState(5, names, [], 1, [], 1))
     body = encode_push_pull(states, user, join=True)
     if packed:
-        from serfd.wire.envelope import compressed
+        from serfd.protocol.wire.envelope import compressed
 
         return compressed(body)
     return seal_stream(body, Envelope(compress=False), calling=True, nonce=bytes)

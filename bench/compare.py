@@ -160,8 +160,8 @@ def _node():
     from random import Random
 
     from serfd.config.settings import Config
-    from serfd.serf.node import Node
-    from serfd.wire.sealing import Keyring
+    from serfd.protocol.serf.node import Node
+    from serfd.protocol.wire.sealing import Keyring
 
     return Node(
         Config(), name="bench", addr=bytes((127, 0, 0, 1)), port=7946, keyring=Keyring(),
@@ -171,7 +171,7 @@ def _node():
 
 def _join_inputs(node, size: int, answer: BinaryIO) -> Iterator[Callable[[], None]]:
     """Inputs of a join that is answered with `size` members, in pieces as from TCP."""
-    from serfd.effects import Address, Connect
+    from serfd.protocol.effects import Address, Connect
 
     node.join(0.0, [Address("127.0.0.1", 1)])
     stream = next(e.stream for e in node.take_effects() if isinstance(e, Connect))

@@ -26,9 +26,9 @@ from random import Random
 from cluster import BIN, row, say, until
 from dns import SRV, query
 
-from tests.system.container_hosts import Shop
-from tests.system.hosts import Host, Switch
-from tests.system.podman import IMAGE, SOCKET, Podman
+from tests.end_to_end.container_hosts import Shop
+from tests.end_to_end.hosts import Host, Switch
+from tests.end_to_end.podman import IMAGE, SOCKET, Podman
 
 ROUNDS = 21
 DEATHS = 3

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from cluster import KINDS, LIMIT, Agent, agents, announce, by_field, in_turn, row, say, until
 from partner import keep_step
 
-from serfd.wire.envelope import Envelope
-from serfd.wire.packet import PacketCodec
-from serfd.wire.swim_messages import Ack, Ping, encode
+from serfd.protocol.wire.envelope import Envelope
+from serfd.protocol.wire.packet import PacketCodec
+from serfd.protocol.wire.swim_messages import Ack, Ping, encode
 
 CROWD = 100
 """Agents that join one seed at the same time."""

@@ -12,8 +12,8 @@ from random import Random
 
 from cluster import TABLE_HEAD, agents, row, tool
 
-from tests.host.stories.fleet import Fleet
-from tests.host.stories.record import Setup
+from tests.plugin_host.stories.fleet import Fleet
+from tests.plugin_host.stories.record import Setup
 
 RUNS = 10
 SEEDS = 5

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from cluster import BIN, say, until
 
-from tests.system.hosts import Host, Switch
+from tests.end_to_end.hosts import Host, Switch
 
 ADDRESS = "10.9.0.100"
 SERFD = """

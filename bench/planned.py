@@ -23,8 +23,8 @@ from typing import NamedTuple
 
 from cluster import BIN, say, until
 
-from tests.system import http_load
-from tests.system.hosts import Host, Switch
+from tests.end_to_end import http_load
+from tests.end_to_end.hosts import Host, Switch
 
 ADDRESS = "10.9.0.100"
 RATE = 200

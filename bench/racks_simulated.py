@@ -15,9 +15,9 @@ from cluster import TABLE_HEAD, row, say
 from scripts.large_cluster import LargeCluster
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
-from serfd.gossip import rumours
-from serfd.serf import membership
-from serfd.wire import packet
+from serfd.protocol.gossip import rumours
+from serfd.protocol.serf import membership
+from serfd.protocol.wire import packet
 
 LIMIT = 5.0
 """Simulated seconds to wait."""

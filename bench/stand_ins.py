@@ -8,12 +8,18 @@ from cluster import free_port
 from msgspec.structs import replace
 
 from serfd.events import SERVICES_TAG, Service
-from serfd.wire import service_messages as wire
-from serfd.wire.envelope import Envelope
-from serfd.wire.serf_messages import encode_tags
-from serfd.wire.service_transfers import decode_request, encode_answer
-from serfd.wire.stream import StreamReader
-from serfd.wire.swim_messages import Alive, NodeState, encode, encode_push_pull, encode_user_stream
+from serfd.protocol.wire import service_messages as wire
+from serfd.protocol.wire.envelope import Envelope
+from serfd.protocol.wire.serf_messages import encode_tags
+from serfd.protocol.wire.service_transfers import decode_request, encode_answer
+from serfd.protocol.wire.stream import StreamReader
+from serfd.protocol.wire.swim_messages import (
+    Alive,
+    NodeState,
+    encode,
+    encode_push_pull,
+    encode_user_stream,
+)
 
 LOOPBACK, VERSIONS = b"\x7f\0\0\1", b"\1\5\2\2\5\5"
 

@@ -26,8 +26,8 @@ from scripts.agent_process import command_of
 from serfd.client.connection import Connection
 from serfd.client.errors import SerfError
 from serfd.sim.faults import Network
-from tests.system.hosts import INTERFACE, Host
-from tests.system.lossy_links import LossyLinks
+from tests.end_to_end.hosts import INTERFACE, Host
+from tests.end_to_end.lossy_links import LossyLinks
 
 T = TypeVar("T")
 

@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
-from tests.system.http_load import Request
+from tests.end_to_end.http_load import Request
 from tests.systemd.machines import Cut, Machine
 from tests.systemd.whole_site import ADDRESS, Site, whole_site
 

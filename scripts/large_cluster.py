@@ -11,8 +11,8 @@ from random import Random
 from typing import Any
 
 from serfd.config.settings import Config
-from serfd.gossip.peer import Peer, State
-from serfd.serf.members import MemberRecord
+from serfd.protocol.gossip.peer import Peer, State
+from serfd.protocol.serf.members import MemberRecord
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
 

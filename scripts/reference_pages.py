@@ -11,10 +11,10 @@ from pathlib import Path
 from textwrap import dedent
 
 from scripts import settings_tables
+from serfd.base.errors import EXIT_CANNOT, EXIT_CONFIG, EXIT_DONE, EXIT_NOT_LEFT
+from serfd.config.options import Option, explain
 from serfd.ctl.command_table import AGENT_OPTIONS, COMMANDS, ENVIRONMENT
 from serfd.daemon.main import OPTIONS
-from serfd.errors import EXIT_CANNOT, EXIT_CONFIG, EXIT_DONE, EXIT_NOT_LEFT
-from serfd.options import Option, explain
 
 _SETTING = re.compile(r"#?([a-z0-9_]+ = .*)")
 _GROUP = re.compile(r"# --- (.*) ---")

@@ -10,7 +10,7 @@ import gc
 import os
 import sys
 
-from serfd import standard_files
+from serfd.base import standard_files
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ def _run_to_exit(command: Callable[[], int]) -> int:
         raise
     finally:
         # Only a command that has imported the plugin loader can have run plugins.
-        if "serfd.host.loader" in sys.modules:
+        if "serfd.plugin_host.loader" in sys.modules:
             from serfd.daemon.stop_deadline import end_after_verdict
 
             # This sets a deadline, at which the process ends with `status` despite any threads.

@@ -10,7 +10,7 @@ from serfd.agent.answers import Answers, as_deferred
 from serfd.agent.mailbox import Lost
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
-from serfd.errors import CommandError, ConfigError, JoinFailed, SerfdError
+from serfd.base.errors import CommandError, ConfigError, JoinFailed, SerfdError
 from serfd.events import (
     Member,
     MemberEvent,
@@ -23,7 +23,7 @@ from serfd.events import (
 )
 from serfd.features.cluster_agent import FullClusterAgent
 from serfd.features.embedding import ClusterEvent, EmbeddedNode, Events
-from serfd.serf.keys import KeyResult
+from serfd.protocol.serf.keys import KeyResult
 
 __all__ = [
     "Cluster",

@@ -3,9 +3,9 @@
 import logging
 from random import Random
 
-from serfd.context import Context
-from serfd.metrics import Metrics
-from serfd.timers import Time
+from serfd.base.metrics import Metrics
+from serfd.protocol.context import Context
+from serfd.protocol.timers import Time
 
 
 def new_context(now=0.0, *, seed=1, log="serfd.memberlist"):

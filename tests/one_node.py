@@ -6,20 +6,20 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from serfd.base.errors import CommandError
 from serfd.config.settings import PROFILES, Config
-from serfd.effects import Address, Close, Connect, Emit, Finish, SendPacket, Write
-from serfd.errors import CommandError
 from serfd.events import MemberEvent, Query, UserEvent
-from serfd.gossip.peer import State
-from serfd.serf.node import Node
-from serfd.wire.envelope import Envelope
-from serfd.wire.packet import PacketCodec
-from serfd.wire.push_pull_state import PushPullState
-from serfd.wire.sealing import Keyring
-from serfd.wire.serf_messages import SerfMessage, decode
-from serfd.wire.serf_messages import encode as encode_serf
-from serfd.wire.stream import StreamReader
-from serfd.wire.swim_messages import Ack, Alive, Message, Ping, User, encode
+from serfd.protocol.effects import Address, Close, Connect, Emit, Finish, SendPacket, Write
+from serfd.protocol.gossip.peer import State
+from serfd.protocol.serf.node import Node
+from serfd.protocol.wire.envelope import Envelope
+from serfd.protocol.wire.packet import PacketCodec
+from serfd.protocol.wire.push_pull_state import PushPullState
+from serfd.protocol.wire.sealing import Keyring
+from serfd.protocol.wire.serf_messages import SerfMessage, decode
+from serfd.protocol.wire.serf_messages import encode as encode_serf
+from serfd.protocol.wire.stream import StreamReader
+from serfd.protocol.wire.swim_messages import Ack, Alive, Message, Ping, User, encode
 from tests.peer_stream import seal_as_peer
 
 VSN = bytes((1, 5, 2, 2, 5, 5))

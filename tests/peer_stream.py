@@ -1,7 +1,7 @@
 """Streams as a Serf agent writes them: unlike serfd, it compresses even short messages."""
 
-from serfd.wire.envelope import compressed
-from serfd.wire.stream import STREAM_COMPRESS_MAX, seal_stream
+from serfd.protocol.wire.envelope import compressed
+from serfd.protocol.wire.stream import STREAM_COMPRESS_MAX, seal_stream
 
 
 def seal_as_peer(body, envelope, **options):

@@ -7,8 +7,8 @@ from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from serfd.net.reactor import MonotonicReactor
-from tests.system.processes import free_port
+from serfd.system.net.reactor import MonotonicReactor
+from tests.end_to_end.processes import free_port
 
 LIMIT = 60.0
 """Seconds that real work may take."""

@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-READY = "import os, sys\nfrom serfd import standard_files\nstandard_files.open_closed()\n"
+READY = "import os, sys\nfrom serfd.base import standard_files\nstandard_files.open_closed()\n"
 
 
 def python(code: str, redirections: str, **more):

@@ -48,13 +48,13 @@ bench-release: .venv/dev  ## measure an installed serfd beside the RELEASE=commi
 	SERFD_BIN="$(CURDIR)/build/release/current/bin" $(BIN)/python bench/beside_release.py build/release/earlier/bin $(ARGS)
 
 storm: .venv/dev  ## attack real daemons for MINUTES=10, then as long with encryption
-	$(BIN)/python -m tests.system.storm $(if $(MINUTES),--minutes $(MINUTES))
+	$(BIN)/python -m tests.end_to_end.storm $(if $(MINUTES),--minutes $(MINUTES))
 
 nemesis: .venv/dev  ## random faults for a real cluster for MINUTES=60; repeat them with SEED=4711
-	$(BIN)/python -m tests.system.nemesis $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
+	$(BIN)/python -m tests.end_to_end.nemesis $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
 soak: .venv/dev  ## run daemons for MINUTES=120 while instances, deploys and members come and go, and measure growth
-	$(BIN)/python -m tests.system.soak $(if $(MINUTES),--minutes $(MINUTES))
+	$(BIN)/python -m tests.end_to_end.soak $(if $(MINUTES),--minutes $(MINUTES))
 
 fuzz: .venv/dev  ## feed all decoders with damaged input for MINUTES=10, guided by coverage
 	$(BIN)/pip install --quiet atheris

@@ -1,6 +1,6 @@
 """Lets a simulated member without plugins behave as a real Serf agent does."""
 
-from serfd.wire.serf_messages import after_tags
+from serfd.protocol.wire.serf_messages import after_tags
 
 
 def acks_only(cluster, name):

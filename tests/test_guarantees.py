@@ -7,16 +7,16 @@ import pytest
 
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
-from serfd.effects import SendPacket
 from serfd.events import Query, Status, UserEvent
-from serfd.gossip.peer import State
-from serfd.serf.query_values import QueryParams
+from serfd.protocol.effects import SendPacket
+from serfd.protocol.gossip.peer import State
+from serfd.protocol.serf.query_values import QueryParams
+from serfd.protocol.wire.serf_messages import QueryMessage, UserEventMessage
+from serfd.protocol.wire.swim_messages import Dead, encode
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
-from serfd.wire.serf_messages import QueryMessage, UserEventMessage
-from serfd.wire.swim_messages import Dead, encode
 from tests.one_node import OneNode, address, state
-from tests.serf.messages import query
+from tests.protocol.serf.messages import query
 from tests.sim.clusters import agreed, make
 from tests.sim.conftest import silent_nodes
 

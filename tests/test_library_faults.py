@@ -14,10 +14,10 @@ from contextlib import suppress
 import pytest
 from twisted.names import dns
 
-from serfd.discovery.messages import decode
-from serfd.errors import SerfdError
+from serfd.base.errors import SerfdError
+from serfd.protocol.wire.gomsgpack import unpack
 from serfd.rpc.request_buffer import RequestBuffer
-from serfd.wire.gomsgpack import unpack
+from serfd.system.discovery.messages import decode
 
 NESTED = b"\x81\xa1a" + (b"\x9f" + b"\x80" * 14) * 2
 """A map with a list in a list, without the very last element."""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system import storm
+from tests.end_to_end import storm
 
 ROOT = Path(__file__).parents[1]
 PAGE = (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")

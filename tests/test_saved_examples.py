@@ -4,7 +4,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator
 
-from tests.system.pages import DOCS, Block, blocks
+from tests.end_to_end.pages import DOCS, Block, blocks
 
 SAVED_AS = re.compile(r"\b[Ss]ave\b[^:]*\bas\s+`([^`]+)`[^`]*:\s*$")
 WRITTEN = re.compile(r"(?:[^>]> ?|/dev/stdin |\btee )(/etc/[\w./-]+\.toml)")

@@ -13,8 +13,8 @@ from playwright.sync_api import Page, sync_playwright
 from scripts.generated_pages import pages
 from serfd.ctl.command_table import COMMANDS
 from serfd.daemon.main import HELP
+from tests.end_to_end.processes import LIMIT
 from tests.programs import CHROMIUM_OPTIONS, require
-from tests.system.processes import LIMIT
 
 ROOT = Path(__file__).parents[1]
 START = ROOT / "docs/README.md"

@@ -14,12 +14,12 @@ import msgspec
 import pytest
 
 import serfd
+from serfd.base.metrics import Metrics
 from serfd.config import settings as config_settings
 from serfd.config.durations import decode_duration
 from serfd.config.load import load
 from serfd.config.settings import Config, GossipConfig, MdnsConfig, TlsFiles
-from serfd.host import loader
-from serfd.metrics import Metrics
+from serfd.plugin_host import loader
 
 ROOT = Path(__file__).parents[1]
 EXAMPLE = ROOT / "conf" / "serfd.toml"
@@ -152,8 +152,10 @@ def test_the_example_shows_the_script_plugin_with_all_its_settings() -> None:
 
 def test_every_package_has_tests() -> None:
     packages = {path.parent.name for path in ROOT.glob("serfd/*/__init__.py")}
-    assert "gossip" in packages
-    assert packages <= {path.parent.name for path in ROOT.glob("tests/*/test_*.py")}
+    assert "protocol" in packages
+    assert packages <= {
+        path.relative_to(ROOT).parts[1] for path in ROOT.glob("tests/*/**/test_*.py")
+    }
 
 
 @pytest.mark.parametrize("path", PLUGIN_FILES, ids=str)

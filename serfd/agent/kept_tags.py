@@ -7,8 +7,8 @@ from typing import Any
 from msgspec import Struct
 from twisted.internet.defer import Deferred
 
-from serfd.storage.state_file import StateFile
-from serfd.subprocesses.pid_file import boot_id
+from serfd.system.storage.state_file import StateFile
+from serfd.system.subprocesses.pid_file import boot_id
 
 FILE = "changed-tags.json"
 

@@ -5,14 +5,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from ipaddress import ip_address
 
-from serfd.address import GOSSIP_PORT, map_ipv4, split_service, unmap_host
+from serfd.base.address import GOSSIP_PORT, map_ipv4, split_service, unmap_host
+from serfd.base.errors import ConfigError, UnavailableError
 from serfd.config.settings import Config
 from serfd.config.value_checks import chosen_network
-from serfd.effects import Address
-from serfd.errors import ConfigError, UnavailableError
-from serfd.net import interfaces
-from serfd.net.interfaces import Candidate
-from serfd.net.sockets import ANYWHERE, resolve_address
+from serfd.protocol.effects import Address
+from serfd.system.net import interfaces
+from serfd.system.net.interfaces import Candidate
+from serfd.system.net.sockets import ANYWHERE, resolve_address
 
 CHECK_INTERVAL = 2.0
 """Seconds between two checks that the host still has the addresses; less than a suspicion takes."""

@@ -4,13 +4,13 @@ from typing import Any
 
 from twisted.internet.process import reapAllProcesses
 
+from serfd.base.text import cut
+from serfd.base.user_files import SIZE_MAX, decode
 from serfd.config.durations import Seconds
 from serfd.config.redaction import redacted
-from serfd.net.alarm import repeat
-from serfd.net.resolve import ADDRESSES_MAX
-from serfd.subprocesses.process import LookUp, inherited_environment, last_lines, run_process
-from serfd.text import cut
-from serfd.user_files import SIZE_MAX, decode
+from serfd.system.net.alarm import repeat
+from serfd.system.net.resolve import ADDRESSES_MAX
+from serfd.system.subprocesses.process import LookUp, inherited_environment, last_lines, run_process
 
 TIMEOUT = Seconds(30.0)
 

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
-from serfd.errors import CommandError
-from serfd.storage.state_file import StateFile
-from serfd.storage.tags_file import encode_tags_file
+from serfd.base.errors import CommandError
+from serfd.system.storage.state_file import StateFile
+from serfd.system.storage.tags_file import encode_tags_file
 
 if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.serf.node import Node
+    from serfd.protocol.serf.node import Node
 
 _Change = dict[str, str | None]
 """The new value of each tag that it names; None deletes the tag."""

@@ -1,4 +1,4 @@
-"""The settings of a health check. `serfd.features.checks.plan` checks more than their types."""
+"""The settings of a health check. `CheckPlan` needs more of them than the right types."""
 
 from collections.abc import Mapping
 from typing import Annotated

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import inspect
 
-from serfd.errors import ConfigError
-from serfd.text import cut
+from serfd.base.errors import ConfigError
+from serfd.base.text import cut
 
 _KEY_OR_INDEX = re.compile(r"\[[^]]+\]|[^.[]+")
 """Matches one step of a path such as `.services[...].tags[1]`."""

@@ -9,12 +9,12 @@ import re
 from collections.abc import Iterable, Iterator, Set
 from contextlib import contextmanager, suppress
 
+from serfd.base.errors import ConfigError, InvalidTable, SerfdError
 from serfd.config.files import with_line
 from serfd.config.instance_fields import texts_in
 from serfd.config.outside import OUTSIDE_TABLES, OutsideText, outside_texts
 from serfd.config.outside_secrets import sparing_source_words
 from serfd.config.redaction import HIDDEN, LENGTH_MIN
-from serfd.errors import ConfigError, InvalidTable, SerfdError
 
 LINES_MAX = 8
 """The most lines that an error names. Each costs another reading of its file."""

@@ -10,9 +10,9 @@ import os
 import re
 from typing import TYPE_CHECKING, Any
 
-from serfd import user_files
+from serfd.base import user_files
+from serfd.base.errors import ConfigError, UnavailableError
 from serfd.config.outside import FROM_ENV, OUTSIDE_TABLES, OutsideText
-from serfd.errors import ConfigError, UnavailableError
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,8 +9,8 @@ from __future__ import annotations
 import math
 import re
 
+from serfd.base.user_files import check_value_count, syntax_hint
 from serfd.config.unknown_keys import all_of, hint
-from serfd.user_files import check_value_count, syntax_hint
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

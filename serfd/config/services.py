@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import Any, Literal
 
+from serfd.base.text import is_printable
 from serfd.config.checks import CheckSettings
 from serfd.config.durations import Seconds
 from serfd.config.instance_fields import InstanceFields, later_values, texts_in
-from serfd.text import is_printable
 
 _NO_STATUS: Any = "".join(("crit", "ical"))
 """Equal to "critical", but another object than the one that decoding gives. So a status that is

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from serfd.text import cut, nearest
+from serfd.base.text import cut, nearest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ from collections.abc import Collection, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import TypeAlias
 
-from serfd.address import SOCKET_PATH_MAX
-from serfd.user_files import trimmed
+from serfd.base.address import SOCKET_PATH_MAX
+from serfd.base.user_files import trimmed
 
 LABEL_SIZE_MAX = 255
 """Bytes. The header has one byte for the length (spec/gossip 3.5)."""

@@ -23,7 +23,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from serfd import installation
+from serfd.base import installation
 from serfd.ctl.invocation import CommandFailure
 from serfd.ctl.pip import Pip, normalized
 

@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
+from serfd.base.text import escape_line
 from serfd.ctl.output import address_text, columns, json_text, member_name
 from serfd.ctl.service_output import is_unwell, maintenance_of, service_rows, services_of
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

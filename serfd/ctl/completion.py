@@ -7,7 +7,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from typing import Protocol
 
-    from serfd.options import Option
+    from serfd.config.options import Option
 
     class Command(Protocol):
         """What a script needs to know of a command: see `serfd.ctl.command_table`."""

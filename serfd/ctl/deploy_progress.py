@@ -10,16 +10,16 @@ import json
 import shlex
 from hashlib import sha256
 
+from serfd.base.text import escape_line
 from serfd.ctl.job_secret import opened, sealed
 from serfd.ctl.output import member_name, payload_text
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Container, Mapping
     from typing import Any
 
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 PROGRESS = "run-progress"
 """The name of the user events about a deploy."""

@@ -15,7 +15,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 _LINE_ENDS = ("", "\n", "\r\n", "\n\n", "\r\n\n", "\r\n\r\n", "\r")
 """What may follow the secret in a member's configuration, as when a template has pasted a file.

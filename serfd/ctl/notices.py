@@ -12,10 +12,10 @@ from fnmatch import fnmatchcase
 from itertools import pairwise
 from shlex import quote
 
-from serfd.address import is_port, split_address
+from serfd.base.address import is_port, split_address
+from serfd.base.text import nearest
 from serfd.ctl.output import address_text, member_name
 from serfd.ctl.service_output import some_names
-from serfd.text import nearest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from serfd.client.connection import Connection
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 _STATUSES = ("alive", "leaving", "left", "failed")
 

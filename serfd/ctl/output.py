@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from _socket import AF_INET6, inet_ntoa, inet_ntop
 
-from serfd.address import unmap_ipv4
-from serfd.text import escape_line, escape_lines
+from serfd.base.address import unmap_ipv4
+from serfd.base.text import escape_line, escape_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -6,9 +6,9 @@ names neither, of the whole node. `status` is what `serfctl status` prints as JS
 
 from __future__ import annotations
 
+from serfd.base.text import escape_line
 from serfd.client.errors import Refused
 from serfd.ctl.output import member_name
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

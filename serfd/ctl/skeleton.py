@@ -5,8 +5,8 @@ from __future__ import annotations
 import shlex
 import sys
 
+from serfd.base.installation import install_command
 from serfd.config.toml import value_text
-from serfd.installation import install_command
 
 _PLUGIN = '''\
 """@NAME@: log failed members, and answer the query "@NAME@" with their names."""

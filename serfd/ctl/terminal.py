@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
+from serfd.base.text import escape_line
 from serfd.ctl.output import columns, member_name, member_rows
 from serfd.ctl.service_output import unwell_instances
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ import os
 import socket
 import sys
 
+from serfd.base.errors import SerfdError
 from serfd.daemon.failed_check import daemon_pid, runtime_file
-from serfd.errors import SerfdError
 
 SOCKET = "check.sock"
 """The name of the socket in the unit's runtime directory."""

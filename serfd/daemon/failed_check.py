@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from serfd.errors import ConfigError, DropInsRefused, SerfdError
+from serfd.base.errors import ConfigError, DropInsRefused, SerfdError
 
 _FILE = "refused-reload"
 _NO_VERDICT = "serfd --check has crashed or timed out; the unit's journal has the details"

@@ -9,10 +9,10 @@ import os
 from pathlib import Path
 
 from serfd.agent.running_node import RunningNode
+from serfd.base.errors import ConfigError
 from serfd.config.settings import Config
-from serfd.errors import ConfigError
-from serfd.storage.atomic_file import write_atomically
-from serfd.storage.state_file import StateFile
+from serfd.system.storage.atomic_file import write_atomically
+from serfd.system.storage.state_file import StateFile
 
 FILE = "encrypted.json"
 _CONTENT = b'{"version":1}'

@@ -8,12 +8,12 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from serfd.base.errors import ConfigError
+from serfd.base.problems import NodeProblem
 from serfd.config.services import ServiceSettings
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.config.value_checks import decode_key
-from serfd.errors import ConfigError
-from serfd.host.loading.drop_ins import Refusal
-from serfd.problems import NodeProblem
+from serfd.plugin_host.loading.drop_ins import Refusal
 
 
 def refuse_unprotected_start(config: Config, refusals: Sequence[Refusal]) -> None:

@@ -2,8 +2,8 @@
 
 import logging
 
+from serfd.base.problems import NodeProblem, ProblemSlot, Report
 from serfd.config.settings import Config, reloadable_settings
-from serfd.problems import NodeProblem, ProblemSlot, Report
 
 _log = logging.getLogger("serfd.agent")
 

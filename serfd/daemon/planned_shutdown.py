@@ -4,11 +4,11 @@ import logging
 import os
 from contextlib import suppress
 
+from serfd.base.errors import CommandError, NotStored
 from serfd.config.durations import Seconds
-from serfd.errors import CommandError, NotStored
 from serfd.features.agent import FullAgent
 from serfd.features.services.definitions import NODE
-from serfd.subprocesses.process import run_process
+from serfd.system.subprocesses.process import run_process
 
 _ASK_SYSTEMD = ("systemctl", "is-system-running")
 _ANSWER_WITHIN = Seconds(2.0)

@@ -10,11 +10,11 @@ import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from serfd.host.loading.drop_ins import FOLDER, PLUGIN_NAME, Refusal
-from serfd.problems import NodeProblem, ProblemSet, Report
+from serfd.base.problems import NodeProblem, ProblemSet, Report
+from serfd.plugin_host.loading.drop_ins import FOLDER, PLUGIN_NAME, Refusal
 
 if TYPE_CHECKING:
-    from serfd.host.loader import LoadedPlugin
+    from serfd.plugin_host.loader import LoadedPlugin
 
 _log = logging.getLogger("serfd.agent")
 

@@ -1,7 +1,7 @@
 """`RefusedReload`: a reload that has failed, which the sender of a SIGHUP cannot be told."""
 
 from serfd.agent.agent import Agent
-from serfd.problems import NodeProblem, ProblemSlot
+from serfd.base.problems import NodeProblem, ProblemSlot
 
 
 class RefusedReload:

@@ -14,13 +14,13 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
 
+from serfd.base.errors import ConfigError
+from serfd.base.user_files import why_unreadable
 from serfd.config.files import as_written
 from serfd.config.instance_fields import texts_in
 from serfd.config.outside import FROM_ENV
 from serfd.daemon.failed_check import daemon_pid
 from serfd.daemon.packaged_unit import stands_in_for_unit
-from serfd.errors import ConfigError
-from serfd.user_files import why_unreadable
 
 SYSTEMCTL_TIMEOUT = 10.0
 """Seconds to wait for one of systemd's programs."""

@@ -5,19 +5,15 @@ They attach to it through subclasses, so the core names none of them:
     agent          `FullAgent` builds the packages below, and stops them
     rpc_commands   `FullRpcFactory` serves their commands
     cluster_agent  `FullClusterAgent` offers them to plugins and applications;
-                   `serfd.host.api.plugin_agent` adds what only plugins get
+                   `serfd.plugin_host.api.plugin_agent` adds what only plugins get
     embedding      runs a `FullAgent` inside an application
 
-    services/      this node's instances of services, and their maintenance
-    checks/        health checks
-    drain/         withdraws instances, and waits for the members that read them
-    resources/     lists and moves what members hold
-    overview/      asks all members for their problems and deploys
-    problem_feed/  brings all members' problems to plugins, for alerts
-    doctor/        tests the network
+    services/      this node's instances of services, their health checks, maintenance and drains
+    failover/      resources that one member holds at a time: elections, leases, moves
+    status/        the cluster's problems, for operators and for alerts; `serfctl doctor`
+    toolkit/       what plugins share, such as generated files
 
-Each package's docstring has its tour. Failover itself is in `serfd.ownership`, which runs inside
-plugins.
+Each package's docstring has its tour. `toolkit/` and most of `failover/` run inside plugins.
 
 Words:
 

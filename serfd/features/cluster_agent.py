@@ -5,15 +5,15 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
+from serfd.agent.arguments import checks_arguments
 from serfd.agent.cluster_view import ClusterAgent
-from serfd.arguments import checks_arguments
 from serfd.features import services
-from serfd.features.drain.order_messages import MaintenanceOrder
-from serfd.features.overview.values import ClusterStatus
+from serfd.features.services.drain.order_messages import MaintenanceOrder
+from serfd.features.status.overview.cluster_status import ClusterStatus
 
 if TYPE_CHECKING:
     from serfd.features.agent import FullAgent
-    from serfd.features.drain.values import DrainState
+    from serfd.features.services.drain.drain_state import DrainState
     from serfd.features.services.withdrawals import Withdrawal
 
 

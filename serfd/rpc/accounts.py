@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
 
-from serfd.net.threads import for_a_thread
+from serfd.system.net.threads import for_a_thread
 
 
 class Account(NamedTuple):

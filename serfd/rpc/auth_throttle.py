@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from serfd.limits import Backoff, Rates
+from serfd.base.limits import Backoff, Rates
 
 FREE: Final = 3
 """Wrong keys of a source that cost no time, since people mistype."""

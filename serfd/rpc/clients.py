@@ -8,15 +8,15 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from serfd.agent.agent import Agent
-from serfd.limits import LimitedLog
-from serfd.logs.ring import LogRing
-from serfd.problems import Reloaded
+from serfd.base.limits import LimitedLog
+from serfd.base.problems import Reloaded
 from serfd.rpc.accounts import Accounts
 from serfd.rpc.auth_throttle import AuthThrottle
 from serfd.rpc.connection_slots import Occupant, choose_evicted, is_full
 from serfd.rpc.messages import PackedMembers
 from serfd.rpc.records import Subscriptions
 from serfd.rpc.rights import Rules
+from serfd.system.logs.ring import LogRing
 
 log = logging.getLogger("serfd.agent.ipc")
 

@@ -6,8 +6,8 @@ from enum import IntEnum
 from ipaddress import ip_address
 from typing import Final, Protocol, TypeVar
 
-from serfd.address import unmap_host
-from serfd.limits import network_of
+from serfd.base.address import unmap_host
+from serfd.base.limits import network_of
 
 CLIENTS_MAX: Final = 256
 """RPC clients at a time."""

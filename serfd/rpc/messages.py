@@ -10,12 +10,12 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
+from serfd.base.errors import SerfdError
+from serfd.base.text import ANY_TEXT
 from serfd.config.instance_fields import later_values
-from serfd.errors import SerfdError
 from serfd.events import Instance, Member, MemberEvent, Query, QueryAnswer, UserEvent
-from serfd.serf.coordinates import Coordinate
-from serfd.serf.keys import LIST, KeyResult
-from serfd.text import ANY_TEXT
+from serfd.protocol.serf.coordinates import Coordinate
+from serfd.protocol.serf.keys import LIST, KeyResult
 
 Reader: TypeAlias = Callable[[object], Any]
 """Converts a decoded value to the right type; None becomes the zero value."""

@@ -9,8 +9,8 @@ from typing import Final
 
 import msgpack
 
+from serfd.base.errors import SerfdError
 from serfd.client.protocol import LIST_ENTRIES_MAX
-from serfd.errors import SerfdError
 
 UNREAD_MAX: Final = 1 << 20
 """Bytes from a client that no command has read yet, and therefore also the size of a request."""

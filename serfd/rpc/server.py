@@ -9,12 +9,12 @@ from twisted.internet.interfaces import IAddress, IReactorTime
 from twisted.internet.protocol import Factory
 
 from serfd.agent.agent import Agent
-from serfd.logs.ring import LogRing
-from serfd.net.transport import peer_address
 from serfd.rpc.clients import Clients
 from serfd.rpc.commands import COMMANDS
 from serfd.rpc.connection import RpcConnection
 from serfd.rpc.connection_slots import LOCAL, source_of
+from serfd.system.logs.ring import LogRing
+from serfd.system.net.transport import peer_address
 
 
 class RpcFactory(Factory):

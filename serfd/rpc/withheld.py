@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
-from serfd.problems import PRINTED
+from serfd.base.problems import PRINTED
 
 WITHHELD: Final = "the error is shown to root, and to users with the right 'read'"
 

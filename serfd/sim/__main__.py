@@ -15,13 +15,13 @@ from contextlib import nullcontext
 from functools import partial
 from multiprocessing import get_context
 
+from serfd.base.standard_files import output_failed
 from serfd.config.settings import PROFILES
 from serfd.sim.record import CheckFailed
 from serfd.sim.scenarios import SCENARIOS
 from serfd.sim.seeded_run import Outcome, draw_cluster, fewest_faults, play
 from serfd.sim.timeline import Timeline
 from serfd.sim.truth import SEEDS_MIN, Shares
-from serfd.standard_files import output_failed
 
 SEED_DEFAULT = 1
 SECONDS = 90.0

@@ -8,14 +8,14 @@ import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
+from serfd.base.errors import WireError
 from serfd.config.settings import Config, GossipConfig
-from serfd.errors import WireError
 from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
-from serfd.gossip.peer import socket_address
+from serfd.protocol.gossip.peer import socket_address
+from serfd.protocol.wire.envelope import Envelope
+from serfd.protocol.wire.packet import PacketCodec
+from serfd.protocol.wire.swim_messages import ENCRYPT
 from serfd.sim.process import End, Happening, IssuedCommand, Process
-from serfd.wire.envelope import Envelope
-from serfd.wire.packet import PacketCodec
-from serfd.wire.swim_messages import ENCRYPT
 
 NAME_SIZE_MIN = 6
 """Shorter names are not searched for in encrypted bytes, where they occur by chance."""

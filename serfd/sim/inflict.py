@@ -10,7 +10,7 @@ from functools import partial
 from random import Random
 
 from serfd.events import Status
-from serfd.serf.keys import INSTALL, REMOVE, USE
+from serfd.protocol.serf.keys import INSTALL, REMOVE, USE
 from serfd.sim.checks import AFTER_FAREWELL
 from serfd.sim.cluster import EPOCH, Cluster
 from serfd.sim.faults import Fault, Kind

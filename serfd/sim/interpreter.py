@@ -1,14 +1,15 @@
 """Runs the nodes of a simulated cluster: gives them their inputs and carries out their effects.
 
-It does what `serfd.net.driver` does for one node on a real network. The codec, sizes and encryption
-are the real ones.
+It does what `serfd.system.net.driver` does for one node on a real network. The codec, sizes and
+encryption are the real ones.
 """
 
 import math
 from functools import partial
 from typing import Any
 
-from serfd.effects import (
+from serfd.events import MemberEvent
+from serfd.protocol.effects import (
     Address,
     Answer,
     Close,
@@ -24,7 +25,6 @@ from serfd.effects import (
     Write,
     WriteSnapshot,
 )
-from serfd.events import MemberEvent
 from serfd.sim import checks
 from serfd.sim.agenda import Agenda, Step
 from serfd.sim.cpu import BYTES_LIKE_A_PACKET, SharedCpu

@@ -6,11 +6,11 @@ from enum import Enum
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, NamedTuple
 
-from serfd.effects import Address, Command, StreamId
 from serfd.events import Event, UserEvent
-from serfd.serf.node import Node
-from serfd.wire.sealing import Keyring
-from serfd.wire.swim_messages import HAS_LABEL
+from serfd.protocol.effects import Address, Command, StreamId
+from serfd.protocol.serf.node import Node
+from serfd.protocol.wire.sealing import Keyring
+from serfd.protocol.wire.swim_messages import HAS_LABEL
 
 MET = "list all"
 """In a history: all nodes have met, so that each lists all others as alive."""

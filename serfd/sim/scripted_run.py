@@ -9,10 +9,9 @@ from collections.abc import Callable, Collection
 from contextlib import ExitStack
 from random import Random
 
+from serfd.base.errors import CommandError
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
-from serfd.effects import Address
-from serfd.errors import CommandError
 from serfd.events import (
     Event,
     MemberEventKind,
@@ -22,15 +21,16 @@ from serfd.events import (
     Status,
     UserEvent,
 )
-from serfd.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
-from serfd.serf.query_values import QueryParams
+from serfd.protocol.effects import Address
+from serfd.protocol.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
+from serfd.protocol.serf.query_values import QueryParams
+from serfd.protocol.wire.envelope import Envelope
+from serfd.protocol.wire.packet import PacketCodec
+from serfd.protocol.wire.sealing import NONCE_SIZE, Keyring
+from serfd.protocol.wire.swim_messages import Dead, Suspect, encode
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import End, Happening, Process
-from serfd.wire.envelope import Envelope
-from serfd.wire.packet import PacketCodec
-from serfd.wire.sealing import NONCE_SIZE, Keyring
-from serfd.wire.swim_messages import Dead, Suspect, encode
 
 SCRIPT_NODES = 12
 SPREAD_SECONDS = 0.3

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import TypeAlias
 
-from serfd.effects import Address, StreamId
+from serfd.protocol.effects import Address, StreamId
 from serfd.sim.agenda import Agenda
 from serfd.sim.faults import RETRANSMIT, Network
 from serfd.sim.process import Process, Socket

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from traceback import walk_stack
 from types import FrameType
 
-from serfd.host.hook_caller import HookCaller
+from serfd.plugin_host.hook_caller import HookCaller
 from serfd.testing.thread_limit import is_in_debugger
 from serfd.testing.virtual_machine import VirtualMachine, VirtualThreads
 

@@ -15,9 +15,9 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from serfd.host.interpreter.guest_loop import GuestLoop
-from serfd.host.interpreter.plugin_tasks import _StartedTask
-from serfd.net.timer import Timer
+from serfd.plugin_host.interpreter.guest_loop import GuestLoop
+from serfd.plugin_host.interpreter.plugin_tasks import _StartedTask
+from serfd.system.net.timer import Timer
 from serfd.testing.thread_limit import SIMULATED_THREAD
 
 PATIENCE = 1.0

@@ -8,8 +8,8 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from serfd.logs.formats import details_of
-from serfd.text import error_text
+from serfd.base.text import error_text
+from serfd.system.logs.formats import details_of
 
 __all__ = ["HookFailed", "PluginLog"]
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-from serfd.errors import ConfigError
+from serfd.base.errors import ConfigError
 
 _CHANGES_PATH = (b"sys.path", b"addsitedir")
 _FIND = "import importlib.util, sys; sys.exit(importlib.util.find_spec(sys.argv[1]) is None)"

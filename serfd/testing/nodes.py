@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from serfd.events import Status
-from serfd.serf.leaving import Stage
+from serfd.protocol.serf.leaving import Stage
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
 

@@ -11,8 +11,8 @@ from types import ModuleType
 from msgspec import Struct
 from msgspec.structs import FieldInfo, fields
 
-from serfd.host.loading.finding import Places
-from serfd.package_files import bundled_plugins
+from serfd.base.package_files import bundled_plugins
+from serfd.plugin_host.loading.finding import Places
 from serfd.testing.neighbour_imports import check_imports
 
 __all__ = ["PluginFiles"]

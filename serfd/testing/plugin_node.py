@@ -11,8 +11,8 @@ import msgspec
 
 from serfd.agent.agent import PluginStats
 from serfd.config.settings import Config
-from serfd.host.delivery.keeping import handles_user_events, keeping_of
-from serfd.host.loading.building import ModulePlugin
+from serfd.plugin_host.delivery.keeping import handles_user_events, keeping_of
+from serfd.plugin_host.loading.building import ModulePlugin
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
 from serfd.testing.nodes import HOST, Nodes

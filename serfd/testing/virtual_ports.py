@@ -10,11 +10,11 @@ from twisted.internet.interfaces import IProtocolFactory
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from serfd.address import unix_path
-from serfd.effects import Address
-from serfd.errors import ConfigError
-from serfd.net.ports import OpenPort, Received
-from serfd.net.sockets import split_setting
+from serfd.base.address import unix_path
+from serfd.base.errors import ConfigError
+from serfd.protocol.effects import Address
+from serfd.system.net.ports import OpenPort, Received
+from serfd.system.net.sockets import split_setting
 
 CLIENT = "127.0.0.1"
 """The default address of clients."""

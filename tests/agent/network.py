@@ -13,11 +13,11 @@ from twisted.python.failure import Failure
 from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.config.load import load
-from serfd.effects import Address
-from serfd.net.driver import Driver
-from serfd.net.transport import StreamProtocol
-from serfd.serf.node import Node
-from serfd.wire.sealing import Keyring
+from serfd.protocol.effects import Address
+from serfd.protocol.serf.node import Node
+from serfd.protocol.wire.sealing import Keyring
+from serfd.system.net.driver import Driver
+from serfd.system.net.transport import StreamProtocol
 
 PORT = 7946
 

@@ -13,14 +13,14 @@ from twisted.internet.task import Clock
 from serfd import __version__
 from serfd.agent.agent import Agent
 from serfd.agent.host_link import NoHost
+from serfd.base.errors import CommandError, JoinFailed
+from serfd.base.limits import EVENT_LINES_BURST
 from serfd.config.settings import Config
-from serfd.errors import CommandError, JoinFailed
 from serfd.events import Event, MemberEvent, Status, UserEvent
-from serfd.limits import EVENT_LINES_BURST
-from serfd.net.driver import Driver
-from serfd.serf.node import Node
-from serfd.storage.tags_file import load_tags
-from serfd.wire.sealing import Keyring
+from serfd.protocol.serf.node import Node
+from serfd.protocol.wire.sealing import Keyring
+from serfd.system.net.driver import Driver
+from serfd.system.storage.tags_file import load_tags
 from tests.agent.outcomes import outcome
 from tests.plugins.agents import agent_in
 

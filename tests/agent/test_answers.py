@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from serfd.agent.answers import Answers
-from serfd.errors import CommandError
+from serfd.base.errors import CommandError
 from serfd.events import QueryAnswer, QueryDone
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from serfd.features.problem_feed.beacon import AgedProblem, digest_of
+from serfd.base.problems import Causes
+from serfd.features.status.problem_feed.beacon import AgedProblem, digest_of
 from serfd.hooks import PASSING_TIME, NodeProblem
-from serfd.problems import Causes
 from tests.agent.problem_plugins import Listener, Part, read
 from tests.agent.status_lines import status_lines
 

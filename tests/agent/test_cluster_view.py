@@ -5,11 +5,11 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.errors import CommandError
+from serfd.base.errors import CommandError
 from serfd.events import QueryAnswer, Status
 from serfd.hooks import Agent, hookimpl
-from serfd.serf.coordinates import distance
-from tests.host.idle import Idle
+from serfd.protocol.serf.coordinates import distance
+from tests.plugin_host.idle import Idle
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
 from serfd.config.settings import Config
-from serfd.host.host import PluginHost
-from serfd.host.loader import load
+from serfd.plugin_host.host import PluginHost
+from serfd.plugin_host.loader import load
 from serfd.rpc.server import RpcFactory
 from tests.agent.network import Network
 from tests.rpc.client import OK, Client

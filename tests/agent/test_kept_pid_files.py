@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import Clock
 
 from serfd.agent.kept_pid_files import KeptPidFiles
-from serfd.subprocesses.pid_file import PidFiles
+from serfd.system.subprocesses.pid_file import PidFiles
 
 
 @pytest.fixture

@@ -2,10 +2,10 @@
 
 from serfd.agent.agent import Agent
 from serfd.agent.local_node import LocalNode
+from serfd.base.metrics import Metrics
 from serfd.config.settings import Config
-from serfd.metrics import Metrics
-from serfd.storage.open_files import LOOK_INTERVAL
-from serfd.storage.snapshot_file import FLUSH_WITHIN
+from serfd.system.storage.open_files import LOOK_INTERVAL
+from serfd.system.storage.snapshot_file import FLUSH_WITHIN
 from tests.reactors import LIMIT, hand_turned
 
 __all__ = ["hand_turned"]

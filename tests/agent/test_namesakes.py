@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.gossip.conflicts import NAMESAKE_INTERVAL, NAMESAKE_PINGS
+from serfd.protocol.gossip.conflicts import NAMESAKE_INTERVAL, NAMESAKE_PINGS
 from tests.agent.network import Network
 
 SILENCE = (NAMESAKE_PINGS + 1) * NAMESAKE_INTERVAL

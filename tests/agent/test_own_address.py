@@ -9,10 +9,10 @@ from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
 from serfd.agent.own_address import CHECK_INTERVAL
+from serfd.base.errors import ConfigError
+from serfd.base.metrics import Metrics
 from serfd.config.load import load
-from serfd.errors import ConfigError
 from serfd.events import Status
-from serfd.metrics import Metrics
 from tests.own_network import HOST, INTERFACE, ip, own_network
 from tests.reactors import hand_turned
 

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.hooks import PASSING_TIME
-from serfd.host.hook_calls import START
+from serfd.plugin_host.hook_calls import START
 from tests.agent.problem_plugins import Listener, Part, read
 
 pytestmark = pytest.mark.slow

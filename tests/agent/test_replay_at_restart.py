@@ -3,10 +3,10 @@
 import pytest
 from twisted.internet.defer import Deferred
 
+from serfd.base.errors import ConfigError
 from serfd.config.load import load
-from serfd.errors import ConfigError
 from serfd.events import UserEvent
-from serfd.serf.snapshot import COMPACTION_SIZE_MIN
+from serfd.protocol.serf.snapshot import COMPACTION_SIZE_MIN
 from tests.agent.network import Network, SnapshotLines
 
 HOST = "10.0.0.2"

@@ -8,9 +8,9 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
+from serfd.base.errors import ConfigError
+from serfd.base.metrics import Metrics
 from serfd.config.settings import Config
-from serfd.errors import ConfigError
-from serfd.metrics import Metrics
 from tests.reactors import reactor, run_until
 
 __all__ = ["reactor", "run_until"]

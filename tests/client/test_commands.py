@@ -9,7 +9,7 @@ import pytest
 
 from serfd.client import Client, RpcError, aio, blocking, commands, tx
 from serfd.client.connection import Connection
-from serfd.serf.patterns import rpc_matcher
+from serfd.protocol.serf.patterns import rpc_matcher
 
 SPEC = Path(__file__).parents[2] / "docs" / "spec" / "rpc.md"
 BY_CLIENTS_THEMSELVES = {"handshake", "auth", "stop", "members-filtered"}

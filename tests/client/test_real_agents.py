@@ -8,7 +8,7 @@ import pytest
 from serfd import client
 from serfd.client import aio, connect
 from tests.client.event_loop import run
-from tests.system.processes import LOCAL
+from tests.end_to_end.processes import LOCAL
 
 pytestmark = pytest.mark.daemon
 KEYS = [base64.b64encode(bytes([n]) * 32).decode() for n in (1, 2)]

@@ -4,7 +4,7 @@ import pytest
 
 from serfd.client import commands
 from serfd.hooks import hookimpl
-from serfd.serf.patterns import matcher
+from serfd.protocol.serf.patterns import matcher
 
 ROLES = ["web", "web-eu", "db", "mongodb", "5$"]
 

@@ -31,7 +31,7 @@ def test_the_rpc_socket_listens_before_anything_slow_is_imported(
     (tmp_path / "serf.json").write_text('{"rpc_addr": "127.0.0.1:0"}')
     code = f"""
 import sys
-from serfd import options
+from serfd.config import options
 from serfd.daemon import main as daemon
 given = options.parse({options or ["-rpc-addr=127.0.0.1:0"]!r}, daemon.OPTIONS)
 with daemon._listen_for_rpc(daemon._tables(given)) as rpc:

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
+from serfd.base.errors import ConfigError
 from serfd.config import toml
 from serfd.config.durations import SignedSeconds
 from serfd.config.load import load
 from serfd.config.settings import PROFILES, Config, GossipConfig
-from serfd.errors import ConfigError
 
 KEY = base64.b64encode(b"k" * 32).decode()
 

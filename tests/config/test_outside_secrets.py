@@ -18,6 +18,8 @@ from msgspec import inspect
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from serfd.base.errors import ConfigError
+from serfd.base.package_files import bundled_plugins
 from serfd.config import files, outside_secrets, redaction
 from serfd.config.load import check
 from serfd.config.services import ServiceCheck, ServiceSettings
@@ -26,11 +28,9 @@ from serfd.config.toml import key_text, value_text
 from serfd.daemon.advice.missing_programs import missing_programs
 from serfd.daemon.effective_config import render
 from serfd.daemon.lone_variables import lone_variables
-from serfd.errors import ConfigError
 from serfd.features.services.check_output import output_of
-from serfd.host.loading.options import PluginOptions
-from serfd.logs.formats import line_of
-from serfd.package_files import bundled_plugins
+from serfd.plugin_host.loading.options import PluginOptions
+from serfd.system.logs.formats import line_of
 from serfd.testing.cluster import SerfCluster
 
 pytestmark = pytest.mark.slow

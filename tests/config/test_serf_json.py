@@ -10,13 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from serfd import __version__, options
+from serfd import __version__
+from serfd.base.errors import ConfigError
+from serfd.config import options
 from serfd.config import serf_json as serf_config
 from serfd.config.durations import Seconds
 from serfd.config.load import load
 from serfd.config.settings import Config, MdnsConfig
 from serfd.daemon.main import OPTIONS, main, read_config
-from serfd.errors import ConfigError
 
 KEY = base64.b64encode(b"k" * 32).decode()
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from serfd import installation
+from serfd.base import installation
 from serfd.ctl.added_packages import Generation, changing
 from serfd.ctl.commands import packages
 from serfd.ctl.invocation import CommandFailure

@@ -7,8 +7,8 @@ from inspect import get_annotations
 
 import pytest
 
+from serfd.config.options import parse
 from serfd.ctl.command_table import COMMANDS
-from serfd.options import parse
 from tests.ctl.runs import (
     KEY,
     OLD_KEY,

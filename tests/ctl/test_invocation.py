@@ -4,8 +4,8 @@ import ssl
 
 import pytest
 
+from serfd.config.options import Parsed
 from serfd.ctl.invocation import agent_address, complain, say
-from serfd.options import Parsed
 from tests.certificates import Authority
 from tests.ctl.runs import recorded
 from tests.fake_agent import HELLO, RecordedAgent, frames

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from serfd.base.text import is_printable
 from serfd.ctl import output as ctl_text
 from serfd.ctl.output import address_text
-from serfd.text import is_printable
 from tests.ctl.runs import member_map
 
 

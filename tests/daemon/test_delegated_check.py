@@ -11,9 +11,9 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from serfd.errors import EXIT_CANNOT
-from tests.system.processes import LIMIT, command_of, until
-from tests.system.processes import agents as agents
+from serfd.base.errors import EXIT_CANNOT
+from tests.end_to_end.processes import LIMIT, command_of, until
+from tests.end_to_end.processes import agents as agents
 
 pytestmark = pytest.mark.daemon
 

@@ -7,10 +7,10 @@ from typing import get_args, get_origin
 import pytest
 from msgspec import Struct, structs
 
+from serfd.base.package_files import bundled_plugins
 from serfd.config.load import load
 from serfd.daemon.main import main
-from serfd.host.loading.finding import Places
-from serfd.package_files import bundled_plugins
+from serfd.plugin_host.loading.finding import Places
 
 NO_COMMANDS = {
     *("aliases", "allow", "allow_recursion", "events", "exclude", "hosts", "listen", "origins"),

@@ -8,9 +8,9 @@ from functools import partial
 
 import pytest
 
+from serfd.base.errors import ConfigError
 from serfd.daemon import failed_check
-from serfd.errors import ConfigError
-from tests.system.processes import command_of
+from tests.end_to_end.processes import command_of
 
 
 @pytest.fixture

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from serfd.base.errors import ConfigError
+from serfd.base.package_files import example_config
 from serfd.config.load import load
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.config.unknown_keys import NAMED_MAX, meant
 from serfd.daemon.main import HELP, OPTIONS, main
-from serfd.errors import ConfigError
-from serfd.package_files import example_config
 
 
 def error_of(path: Path, text: str) -> str:

@@ -2,10 +2,10 @@
 
 import pytest
 
+from serfd.base.errors import ConfigError
 from serfd.config.settings import Config
 from serfd.daemon import key_mark
-from serfd.errors import ConfigError
-from serfd.storage.state_file import RETRY
+from serfd.system.storage.state_file import RETRY
 from tests.plugins.agents import agent_in
 
 

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
+from serfd.base.errors import EXIT_CONFIG, EXIT_DONE
 from serfd.daemon import packaged_unit
 from serfd.daemon.main import main
-from serfd.errors import EXIT_CONFIG, EXIT_DONE
 
 IN_A_SMALL_HOST = """
 from serfd.daemon import main, packaged_unit as unit

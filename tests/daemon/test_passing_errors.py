@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from serfd.errors import EXIT_CANNOT, EXIT_CONFIG, ConfigError, UnavailableError
+from serfd.base.errors import EXIT_CANNOT, EXIT_CONFIG, ConfigError, UnavailableError
 
 
 def raised_for(cause: BaseException) -> ConfigError:

@@ -9,7 +9,7 @@ import pytest
 from serfd.config.load import convert
 from serfd.config.settings import Config
 from serfd.daemon import setup
-from serfd.effects import Address
+from serfd.protocol.effects import Address
 
 ADVERTISED = (socket.inet_aton("10.0.0.7"), 7946)
 

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from serfd import options
+from serfd.base.errors import EXIT_CONFIG, EXIT_NOT_LEFT
+from serfd.config import options
 from serfd.daemon import main as daemon
 from serfd.daemon import systemd
 from serfd.daemon.signals import STOPPED_BY_MANAGER
-from serfd.errors import EXIT_CONFIG, EXIT_NOT_LEFT
 
 UNIT = Path(__file__).parents[2] / "packaging" / "systemd" / "serfd.service"
 

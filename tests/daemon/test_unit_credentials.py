@@ -2,10 +2,10 @@
 
 import pytest
 
+from serfd.base.errors import UnavailableError
 from serfd.config import files
 from serfd.daemon import unit_credentials
 from serfd.daemon.unit_credentials import original_of
-from serfd.errors import UnavailableError
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
+from serfd.base.errors import ConfigError
 from serfd.daemon import packaged_unit, unit_variables
 from serfd.daemon.unit_variables import variables_for
-from serfd.errors import ConfigError
 
 
 @pytest.fixture

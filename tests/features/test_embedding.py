@@ -13,12 +13,12 @@ from serfd import tx
 from serfd.agent.answers import as_deferred
 from serfd.agent.mailbox import MAILBOX_SIZE, Lost
 from serfd.agent.view.selection import Selection
+from serfd.base.errors import CommandError, ConfigError, SerfdError
 from serfd.config.settings import Config
-from serfd.errors import CommandError, ConfigError, SerfdError
 from serfd.events import Member, MemberEvent, MemberEventKind, Query, Status, UserEvent
 from serfd.features.embedding import _OF_THE_DAEMON, QUERIES_MAX, ClusterEvent, Events
-from serfd.net.asyncio_reactor import AsyncioReactor
 from serfd.sim.faults import Kind, draw_faults
+from serfd.system.net.asyncio_reactor import AsyncioReactor
 from tests.virtual_loop import run, until
 
 # Events

@@ -12,7 +12,7 @@ import pytest
 import serfd.hooks
 import serfd.testing
 from scripts.api_subjects import COMPONENTS, SETTINGS_TABLES, SUBJECTS
-from serfd.host.api import specs
+from serfd.plugin_host.api import specs
 
 ROOT = Path(__file__).parents[2]
 MAIN = (ROOT / "docs/reference/plugin-api.md").read_text()

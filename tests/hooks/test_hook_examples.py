@@ -7,10 +7,10 @@ import runpy
 import pytest
 
 from serfd.hooks import Needs
-from serfd.host.api import specs
-from serfd.permissions.values import Path
+from serfd.plugin_host.api import specs
+from serfd.system.permissions.kinds import Path
+from tests.end_to_end.pages import blocks
 from tests.plugins.http.http_clients import WHERE
-from tests.system.pages import blocks
 
 EXAMPLES = {
     re.findall(r"^#+ (\S+)", block.before, re.MULTILINE)[-1]: block.text

@@ -15,14 +15,14 @@ import pytest
 from twisted.internet.defer import succeed
 
 from scripts import main_api
+from serfd.base.errors import ConfigError
 from serfd.config.durations import Seconds
 from serfd.config.load import load
 from serfd.config.settings import Config
-from serfd.errors import ConfigError
 from serfd.events import MemberEventKind, QueryAnswer, QueryDone
 from serfd.hooks import FileSettings, OwnedSettings, Owners, Status, hookimpl
-from serfd.host.api import specs
-from serfd.subprocesses.process import KILL_AFTER, ProcessResult
+from serfd.plugin_host.api import specs
+from serfd.system.subprocesses.process import KILL_AFTER, ProcessResult
 from tests.plugins.values import bundled
 
 ROOT = Path(__file__).parents[2]
@@ -32,7 +32,7 @@ DOCS = GUIDE + "".join(
     (ROOT / f"docs/reference/plugin-{page}.md").read_text() for page in ("toolkit", "runtime")
 )
 SECOND_EXAMPLE, THIRD_EXAMPLE, ALL_HOOKS = (
-    ROOT / "tests/host" / name for name in ("deploy.py", "servers.py", "tally.py")
+    ROOT / "tests/plugin_host" / name for name in ("deploy.py", "servers.py", "tally.py")
 )
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.pages import DOCS, SAVED, blocks
+from tests.end_to_end.pages import DOCS, SAVED, blocks
 
 
 def test_the_page_shows_the_tested_files():

@@ -17,7 +17,7 @@ from serfd.hooks import (
     UserEvent,
     hookimpl,
 )
-from serfd.host.durable.journal_file import decode, encode
+from serfd.plugin_host.durable.journal_file import decode, encode
 from tests.plugins.values import member
 
 

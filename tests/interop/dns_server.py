@@ -7,13 +7,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from serfd.wire.envelope import Envelope
-from serfd.wire.push_pull_state import PushPullState
-from serfd.wire.serf_messages import encode, encode_tags
-from serfd.wire.stream import seal_stream
-from serfd.wire.swim_messages import NodeState, encode_push_pull
-from tests.system.attacks import stream
-from tests.system.processes import LIMIT
+from serfd.protocol.wire.envelope import Envelope
+from serfd.protocol.wire.push_pull_state import PushPullState
+from serfd.protocol.wire.serf_messages import encode, encode_tags
+from serfd.protocol.wire.stream import seal_stream
+from serfd.protocol.wire.swim_messages import NodeState, encode_push_pull
+from tests.end_to_end.attacks import stream
+from tests.end_to_end.processes import LIMIT
 
 PAGE = (Path(__file__).parents[2] / "docs/plugins/dns.md").read_text()
 UNPROBED = {"probe_interval": "1h"}

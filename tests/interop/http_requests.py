@@ -4,7 +4,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
-from tests.system.processes import LIMIT
+from tests.end_to_end.processes import LIMIT
 
 
 def get(url: str) -> tuple[int, str]:

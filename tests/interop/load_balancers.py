@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from tests.end_to_end.processes import LIMIT, free_port, until
 from tests.programs import require
-from tests.system.processes import LIMIT, free_port, until
 
 EXAMPLES = Path(__file__).parents[2] / "conf/templates"
 CLIENTS = 3

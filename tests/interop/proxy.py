@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.system.processes import LIMIT
+from tests.end_to_end.processes import LIMIT
 
 NGINX = """
 user www-data;

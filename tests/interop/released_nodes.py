@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
+from tests.end_to_end.processes import SERFCTL, run
 from tests.releases.sources import LAST, last_release_in
-from tests.system.processes import SERFCTL, run
 
 
 @pytest.fixture

@@ -5,10 +5,10 @@ import socket
 
 from msgspec.structs import replace
 
+from serfd.features.toolkit.host_names import HostNames
 from serfd.hooks import Backends, Service
-from serfd.toolkit.host_names import HostNames
+from tests.end_to_end.processes import run
 from tests.plugins.values import bundled, member
-from tests.system.processes import run
 
 KEY, ACCEPT = b"dGhlIHNhbXBsZSBub25jZQ==\r\n", b"s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"
 """The example of a WebSocket's handshake in RFC 6455."""

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.end_to_end.processes import LOCAL, SERFCTL, all_see, run
 from tests.programs import require
-from tests.system.processes import LOCAL, SERFCTL, all_see, run
 
 pytestmark = pytest.mark.interop("ansible")
 

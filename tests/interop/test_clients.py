@@ -12,7 +12,7 @@ import pytest
 import serfclient
 from asyncserf.codec import UTF8Codec
 
-from tests.system.processes import all_see, free_port, until_is
+from tests.end_to_end.processes import all_see, free_port, until_is
 
 pytestmark = [
     pytest.mark.daemon,

@@ -8,10 +8,10 @@ import consul
 import pytest
 
 from serfd.client import connect
+from tests.end_to_end.processes import LIMIT, LOCAL, Agents, free_port, until, until_is
 from tests.interop.dns_server import running
 from tests.interop.http_requests import get
 from tests.interop.load_balancers import Backends
-from tests.system.processes import LIMIT, LOCAL, Agents, free_port, until, until_is
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 

@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.end_to_end.processes import LIMIT, SERFD, Agents, free_port, until, until_is
 from tests.interop.dns_server import UNPROBED, announce, changed, recipe, running, words
 from tests.own_network import own_network
 from tests.programs import require
-from tests.system.processes import LIMIT, SERFD, Agents, free_port, until, until_is
 
 pytestmark = pytest.mark.interop("dig")
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.processes import LIMIT
+from tests.end_to_end.processes import LIMIT
 
 pytestmark = pytest.mark.interop("curl")
 

@@ -9,9 +9,17 @@ from typing import Any
 
 import pytest
 
+from tests.end_to_end.processes import (
+    LIMIT,
+    LOCAL,
+    AgentProcess,
+    Agents,
+    free_port,
+    until,
+    until_is,
+)
 from tests.interop.proxy import NGINX, running
 from tests.programs import require
-from tests.system.processes import LIMIT, LOCAL, AgentProcess, Agents, free_port, until, until_is
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import require
-from tests.system.hosts import Host, Switch, switch
-from tests.system.processes import (
+from tests.end_to_end.hosts import Host, Switch, switch
+from tests.end_to_end.processes import (
     LOCAL,
     SERFD,
     AgentProcess,
@@ -19,6 +18,7 @@ from tests.system.processes import (
     until,
     until_is,
 )  # fmt: skip
+from tests.programs import require
 
 pytestmark = pytest.mark.interop("keepalived")
 __all__ = ["switch"]

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.end_to_end.processes import AgentProcess, Agents, run, until, until_is
 from tests.interop.load_balancers import Answer, Backends, Balancer, Traffic, haproxy, nginx
 from tests.plugins.values import bundled, member
-from tests.system.processes import AgentProcess, Agents, run, until, until_is
 
 pytestmark = pytest.mark.interop("haproxy", "nginx")
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.system.processes import (
+from tests.end_to_end.processes import (
     BIN,
     LIMIT,
     SERFD,

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.end_to_end.processes import LIMIT, Kind, all_see_exactly
 from tests.own_network import INTERFACE, ip, own_network
-from tests.system.processes import LIMIT, Kind, all_see_exactly
 
 pytestmark = pytest.mark.interop
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.system.processes import AgentProcess, Agents, Records, all_see_exactly, until_is
+from tests.end_to_end.processes import AgentProcess, Agents, Records, all_see_exactly, until_is
 
 pytestmark = pytest.mark.interop
 

@@ -8,7 +8,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from tests.system.processes import AgentProcess, Agents, Kind, Records, until_is
+from tests.end_to_end.processes import AgentProcess, Agents, Kind, Records, until_is
 
 pytestmark = pytest.mark.interop
 

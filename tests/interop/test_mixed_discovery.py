@@ -8,8 +8,16 @@ from itertools import permutations
 
 import pytest
 
+from tests.end_to_end.processes import (
+    SERFD,
+    AgentProcess,
+    Agents,
+    Kind,
+    all_see_exactly,
+    run,
+    until_is,
+)
 from tests.own_network import HOST, INTERFACE, own_network
-from tests.system.processes import SERFD, AgentProcess, Agents, Kind, all_see_exactly, run, until_is
 
 pytestmark = pytest.mark.interop
 

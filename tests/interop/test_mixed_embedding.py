@@ -6,8 +6,8 @@ from collections.abc import Mapping
 import pytest
 
 from serfd import aio, tx
-from serfd.net.asyncio_reactor import AsyncioReactor
-from tests.system.processes import LIMIT, LOCAL, AgentProcess, Agents, all_see_exactly
+from serfd.system.net.asyncio_reactor import AsyncioReactor
+from tests.end_to_end.processes import LIMIT, LOCAL, AgentProcess, Agents, all_see_exactly
 
 pytestmark = pytest.mark.interop
 

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from serfd.client.errors import RpcError
-from tests.system.processes import Kind, all_see_exactly, all_see_tags
+from tests.end_to_end.processes import Kind, all_see_exactly, all_see_tags
 
 pytestmark = pytest.mark.interop
 

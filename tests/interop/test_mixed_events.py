@@ -7,8 +7,14 @@ from typing import Any
 
 import pytest
 
-from serfd.wire.serf_messages import QueryMessage, QueryResponse, UserEventMessage, decode, encode
-from tests.system.processes import Records, run, until
+from serfd.protocol.wire.serf_messages import (
+    QueryMessage,
+    QueryResponse,
+    UserEventMessage,
+    decode,
+    encode,
+)
+from tests.end_to_end.processes import Records, run, until
 
 pytestmark = pytest.mark.interop
 

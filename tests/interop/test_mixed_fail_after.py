@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from tests.system.processes import SERFCTL, all_see_exactly, run, until
+from tests.end_to_end.processes import SERFCTL, all_see_exactly, run, until
 
 pytestmark = [pytest.mark.interop, pytest.mark.long]
 

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from tests.system.processes import SERFCTL, run
+from tests.end_to_end.processes import SERFCTL, run
 
 pytestmark = pytest.mark.interop
 

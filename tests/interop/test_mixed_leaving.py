@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.end_to_end.processes import all_see, until
 from tests.programs import require
-from tests.system.processes import all_see, until
 
 pytestmark = pytest.mark.interop
 

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from tests.system.processes import all_see, all_see_exactly, all_see_tags, free_port, until
+from tests.end_to_end.processes import all_see, all_see_exactly, all_see_tags, free_port, until
 
 pytestmark = pytest.mark.interop
 

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from tests.system.processes import AgentProcess, Agents, Kind, all_see_exactly, run, until
+from tests.end_to_end.processes import AgentProcess, Agents, Kind, all_see_exactly, run, until
 
 pytestmark = pytest.mark.interop
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.system.processes import Agents, all_see
+from tests.end_to_end.processes import Agents, all_see
 
 pytestmark = pytest.mark.interop
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.system.processes import (
+from tests.end_to_end.processes import (
     LOCAL,
     AgentProcess,
     Agents,

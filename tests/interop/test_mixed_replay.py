@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.system.processes import SERFCTL, Records, run
+from tests.end_to_end.processes import SERFCTL, Records, run
 
 pytestmark = pytest.mark.interop
 

@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.programs import require
-from tests.system.processes import (
+from tests.end_to_end.processes import (
     LOCAL,
     SERFCTL,
     AgentProcess,
@@ -20,6 +19,7 @@ from tests.system.processes import (
     run,
     until,
 )
+from tests.programs import require
 
 pytestmark = pytest.mark.interop
 

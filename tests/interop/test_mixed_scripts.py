@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.system.processes import LOCAL, AgentProcess, Agents, Kind, all_see_exactly, until
+from tests.end_to_end.processes import LOCAL, AgentProcess, Agents, Kind, all_see_exactly, until
 
 pytestmark = pytest.mark.interop
 

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.end_to_end.processes import LIMIT, LOCAL, Agents, free_port, run, until, until_is
 from tests.interop.http_requests import get
 from tests.programs import require
-from tests.system.processes import LIMIT, LOCAL, Agents, free_port, run, until, until_is
 
 pytestmark = pytest.mark.interop("prometheus", "promtool")
 

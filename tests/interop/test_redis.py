@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from serfd.ownership.election.rendezvous import hash_of, rank
-from tests.system.hosts import Host, Switch
-from tests.system.pages import COMMAND, blocks
-from tests.system.processes import SERFD, AgentProcess, until, until_is
+from serfd.features.failover.election.rendezvous import hash_of, rank
+from tests.end_to_end.hosts import Host, Switch
+from tests.end_to_end.pages import COMMAND, blocks
+from tests.end_to_end.processes import SERFD, AgentProcess, until, until_is
 
 pytestmark = pytest.mark.interop("redis-server", "redis-cli", "nft")
 

@@ -5,8 +5,8 @@ import signal
 
 import pytest
 
+from tests.end_to_end.processes import SERFCTL, all_see, all_see_exactly, run, until, until_is
 from tests.interop.released_nodes import serfctl, start_release
-from tests.system.processes import SERFCTL, all_see, all_see_exactly, run, until, until_is
 
 __all__ = ["start_release"]
 

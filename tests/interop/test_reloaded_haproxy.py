@@ -22,12 +22,12 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from serfd.hooks import Backends
+from tests.end_to_end.pages import blocks
+from tests.end_to_end.processes import LIMIT, free_port, run, until, until_is
 from tests.interop.load_balancers import EXAMPLES, haproxy
 from tests.interop.service_templates import ACCEPT, KEY, host
 from tests.plugins.values import bundled, member
 from tests.programs import unavailable
-from tests.system.pages import blocks
-from tests.system.processes import LIMIT, free_port, run, until, until_is
 from tests.systemd.second_week import patched
 
 pytestmark = pytest.mark.interop("haproxy", "openssl")

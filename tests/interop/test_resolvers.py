@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.end_to_end.hosts import INTERFACE, Host, Switch
+from tests.end_to_end.processes import LIMIT, SERFCTL, SERFD, until
 from tests.interop.dns_server import PAGE, changed, recipe, running
 from tests.programs import require
-from tests.system.hosts import INTERFACE, Host, Switch
-from tests.system.processes import LIMIT, SERFCTL, SERFD, until
 
 pytestmark = pytest.mark.interop("dnsmasq")
 

@@ -10,15 +10,15 @@ from random import Random
 
 import pytest
 
-from serfd.gossip.peer import State
-from serfd.wire.envelope import Envelope
-from serfd.wire.packet import PacketCodec
-from serfd.wire.serf_messages import JoinIntent, LeaveIntent, UserEventMessage, encode_tags
-from serfd.wire.serf_messages import decode as decode_serf
-from serfd.wire.serf_messages import encode as encode_serf
-from serfd.wire.swim_messages import Alive, Dead, Message, Suspect, User, encode
+from serfd.protocol.gossip.peer import State
+from serfd.protocol.wire.envelope import Envelope
+from serfd.protocol.wire.packet import PacketCodec
+from serfd.protocol.wire.serf_messages import JoinIntent, LeaveIntent, UserEventMessage, encode_tags
+from serfd.protocol.wire.serf_messages import decode as decode_serf
+from serfd.protocol.wire.serf_messages import encode as encode_serf
+from serfd.protocol.wire.swim_messages import Alive, Dead, Message, Suspect, User, encode
+from tests.end_to_end.processes import until_is
 from tests.one_node import VSN, OneNode, state
-from tests.system.processes import until_is
 
 pytestmark = pytest.mark.interop
 

@@ -13,13 +13,13 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.end_to_end.pages import blocks
+from tests.end_to_end.processes import LIMIT, run, until
 from tests.interop import load_balancers
 from tests.interop.load_balancers import haproxy, nginx
 from tests.interop.service_templates import ACCEPT, KEY, host, written
 from tests.plugins.values import member
 from tests.programs import require
-from tests.system.pages import blocks
-from tests.system.processes import LIMIT, run, until
 
 pytestmark = pytest.mark.interop("haproxy", "nginx")
 

@@ -6,11 +6,11 @@ from contextlib import ExitStack
 import pytest
 
 from serfd.client import RpcError, connect
+from tests.end_to_end.processes import LOCAL, SERFCTL, free_port, run, until, until_is
 from tests.interop.dns_server import running, words
 from tests.interop.http_requests import get
 from tests.interop.load_balancers import Backends, haproxy
 from tests.programs import require
-from tests.system.processes import LOCAL, SERFCTL, free_port, run, until, until_is
 
 pytestmark = [pytest.mark.interop("serf", "haproxy", "prometheus", "dig"), pytest.mark.daemon]
 

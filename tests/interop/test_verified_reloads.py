@@ -13,8 +13,8 @@ from random import Random
 import pytest
 
 from serfd.client import connect
+from tests.end_to_end.processes import LIMIT, Agents, until, until_is
 from tests.interop.load_balancers import Backends, Balancer, haproxy, nginx
-from tests.system.processes import LIMIT, Agents, until, until_is
 
 pytestmark = pytest.mark.interop("haproxy", "nginx")
 

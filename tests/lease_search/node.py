@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from serfd.wire.ballots import Ballot
+from serfd.protocol.wire.ballots import Ballot
 from tests.lease_search import fingerprint
 from tests.lease_search.bounds import (
     ALLOWANCE,

@@ -5,7 +5,7 @@ from typing import Any
 
 from serfd.config.settings import Config
 from serfd.hooks import Agent, hookimpl
-from serfd.host.loader import LoadedPlugin, load
+from serfd.plugin_host.loader import LoadedPlugin, load
 from serfd.testing import SerfCluster
 
 

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from serfd.errors import ConfigError
+from serfd.base.errors import ConfigError
 from serfd.events import Member, Status
 from serfd.hooks import RenderError
 from tests.plugins.agents import built

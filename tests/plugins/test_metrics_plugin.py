@@ -17,10 +17,10 @@ from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
 from twisted.python.failure import Failure
 
 import serfd
-from serfd.errors import ConfigError
+from serfd.base.errors import ConfigError
+from serfd.base.metrics import BOUNDS, METRICS, NAMES_MAX
 from serfd.hooks import HttpAnswer, HttpLimits, HttpServer, NodeProblem, hookimpl, pages
-from serfd.http import server as http_connection
-from serfd.metrics import BOUNDS, METRICS, NAMES_MAX
+from serfd.system.http import server as http_connection
 from tests.plugins.agents import built
 from tests.plugins.values import bundled
 

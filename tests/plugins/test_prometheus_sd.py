@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from serfd.errors import ConfigError
+from serfd.base.errors import ConfigError
 from serfd.events import Member, Status
 from serfd.hooks import RenderError
 from tests.plugins.agents import built

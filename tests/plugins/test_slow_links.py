@@ -8,7 +8,7 @@ import pytest
 from serfd.agent.surveys import ANSWER_TIME
 from serfd.hooks import CommandError, DrainIncomplete, NoAnswer, Rendezvous, Topic
 from serfd.hooks._bundled import answer_time, request
-from tests.features.drain.conftest import Balancer, Operator, Site, Wait
+from tests.features.services.drain.conftest import Balancer, Operator, Site, Wait
 from tests.plugins.runner import deploy_site as deploys
 from tests.plugins.webhook.problem_source import BACKUP, Part
 from tests.sim.clusters import seeds

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import ModuleType
 
+from serfd.base.package_files import bundled_plugins
 from serfd.events import Member, Status
-from serfd.package_files import bundled_plugins
 
 
 def bundled(name: str) -> ModuleType:

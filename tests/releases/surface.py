@@ -23,10 +23,10 @@ from serfd.config.settings import Config
 from serfd.ctl import command_table
 from serfd.daemon.main import OPTIONS
 from serfd.features import rpc_commands
-from serfd.features.resources.resources import Resources
+from serfd.features.failover.operations.resources import Resources
 from serfd.features.services.registry import Registry
 from serfd.hooks import METRICS, NodeProblem, hookimpl
-from serfd.host.api.specs import HOOKS
+from serfd.plugin_host.api.specs import HOOKS
 from serfd.testing import SerfCluster
 
 ROOT = Path(serfd.__file__).parents[1]

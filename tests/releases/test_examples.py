@@ -11,17 +11,17 @@ from pathlib import Path
 import pytest
 from twisted.internet.defer import succeed
 
+from serfd.base.errors import ConfigError
 from serfd.config.load import load
 from serfd.ctl import skeleton
-from serfd.errors import ConfigError
 from serfd.hooks import (
     Agent,
     ProcessResult,
 )
-from tests.host.conftest import both_modes
+from tests.end_to_end.processes import SERFCTL, agents, free_port, run
+from tests.plugin_host.conftest import both_modes
 from tests.releases import printed_plugins as printed
 from tests.releases.sources import LAST, ROOT
-from tests.system.processes import SERFCTL, agents, free_port, run
 
 __all__ = ["agents", "both_modes"]
 

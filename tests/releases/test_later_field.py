@@ -9,9 +9,9 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from serfd.client import connect
+from tests.end_to_end.processes import SERFCTL, agents, free_port, run, until, until_is
 from tests.interop.released_nodes import start_release
 from tests.releases.sources import ROOT
-from tests.system.processes import SERFCTL, agents, free_port, run, until, until_is
 
 __all__ = ["agents", "start_release"]
 

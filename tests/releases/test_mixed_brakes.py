@@ -7,8 +7,8 @@ import subprocess
 import pytest
 
 from serfd import client
+from tests.end_to_end.processes import SERFCTL, agents, until, until_is
 from tests.releases.sources import ROOT, last_release_in
-from tests.system.processes import SERFCTL, agents, until, until_is
 
 __all__ = ["agents"]
 

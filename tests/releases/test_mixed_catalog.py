@@ -3,8 +3,8 @@
 import pytest
 
 from serfd.client import connect
+from tests.end_to_end.processes import agents, until_is
 from tests.interop.released_nodes import serfctl, start_release
-from tests.system.processes import agents, until_is
 
 __all__ = ["agents", "start_release"]
 

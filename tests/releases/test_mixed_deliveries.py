@@ -7,8 +7,8 @@ import signal
 import pytest
 
 from serfd.client import connect
+from tests.end_to_end.processes import agents, all_see_exactly, until, until_is
 from tests.interop.released_nodes import serfctl, start_release
-from tests.system.processes import agents, all_see_exactly, until, until_is
 
 __all__ = ["agents", "start_release"]
 

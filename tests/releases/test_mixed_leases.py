@@ -4,9 +4,9 @@ import re
 
 import pytest
 
+from tests.end_to_end.processes import agents, all_see, until_is
 from tests.releases.holdings import holders
 from tests.releases.sources import ROOT, last_release_in
-from tests.system.processes import agents, all_see, until_is
 
 __all__ = ["agents"]
 

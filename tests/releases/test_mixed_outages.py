@@ -7,8 +7,8 @@ import pytest
 
 from serfd.agent.outages.rules import STARTING_TIME
 from serfd.client import connect
+from tests.end_to_end.processes import LIMIT, LOCAL, agents, until, until_is
 from tests.interop.released_nodes import serfctl, start_release
-from tests.system.processes import LIMIT, LOCAL, agents, until, until_is
 
 __all__ = ["agents", "start_release"]
 

@@ -1,4 +1,4 @@
-"""The last release's pickles load today, in a program that has imported nothing of serfd."""
+"""The last release's pickles of members, events and the client's values load today."""
 
 import json
 import subprocess
@@ -27,13 +27,13 @@ found = []
 for module in map(importlib.import_module, sys.argv[2:]):
     for name in getattr(module, "__all__", ()):
         kind = getattr(module, name)
-        if isinstance(kind, type) and kind.__module__.startswith("serfd."):
+        if isinstance(kind, type) and kind.__module__.startswith(("serfd.events", "serfd.client")):
             fields = getattr(kind, "__struct_fields__", None) or getattr(kind, "_fields", ())
             pickled = pickle.dumps([kind, *instances(kind)]).hex()
             found.append([module.__name__, name, fields, pickled])
 print(json.dumps(found))
 """
-"""Pickles each public class, and instances of values, in which each field holds its own name."""
+"""Pickles each such class, and instances of values, in which each field holds its own name."""
 
 LOAD = """
 import importlib, json, pickle, sys
@@ -48,10 +48,10 @@ for module, name, fields, (kind, *instances) in loaded:
 
 
 @pytest.mark.slow
-def test_the_pickles_of_each_public_class_load(tmp_path):
+def test_they_load_in_a_program_that_has_imported_nothing_of_serfd(tmp_path):
     dump = [sys.executable, "-c", DUMP, LAST, *(f"serfd.{name}" for name in MODULES)]
     pickles = json.loads(subprocess.check_output(dump, cwd=last_release_in(tmp_path)))
     kept = [each for each in pickles if f"{each[0]}.{each[1]} is gone" not in REMOVED]
-    assert len(kept) > 100
+    assert len(kept) > 30
     given = json.dumps(kept).encode()
     subprocess.run([sys.executable, "-c", LOAD], input=given, cwd=ROOT, check=True)

@@ -7,9 +7,9 @@ import pytest
 from plugins.runner.deploys import status_poll
 from plugins.webhook import questions as webhook
 from serfd.agent import surveys
-from serfd.features.drain.topic import DRAINS
-from serfd.features.resources import questions as resources
-from serfd.wire.drain_messages import Count, Counted
+from serfd.features.failover.operations import questions as resources
+from serfd.features.services.drain.topic import DRAINS
+from serfd.protocol.wire.drain_messages import Count, Counted
 
 RESOURCES = resources.ResourceQuestions(Mock(), Mock())._topic._topic
 

@@ -17,9 +17,9 @@ import pytest
 
 import serfd
 from serfd import client
+from tests.end_to_end.processes import agents, all_see_exactly, free_port, until, until_is
 from tests.releases.job_runs import runs_in
 from tests.releases.sources import LAST, ROOT, last_release_in
-from tests.system.processes import agents, all_see_exactly, free_port, until, until_is
 
 __all__ = ["agents"]
 

@@ -7,8 +7,8 @@ import pytest
 
 from serfd import client
 from serfd.agent.outages.rules import MEETING_TIME
+from tests.end_to_end.processes import agents, until, until_is
 from tests.releases.sources import ROOT, last_release_in
-from tests.system.processes import agents, until, until_is
 
 __all__ = ["agents"]
 

@@ -7,9 +7,9 @@ import pytest
 
 from plugins.webhook.timing import INTERVAL
 from serfd import client
+from tests.end_to_end.processes import agents, until, until_is
 from tests.plugins.webhook.receivers import receiver
 from tests.releases.sources import ROOT, last_release_in
-from tests.system.processes import agents, until, until_is
 
 __all__ = ["agents", "receiver"]
 

@@ -5,10 +5,10 @@ import time
 
 import pytest
 
+from tests.end_to_end.processes import agents, all_see_exactly, until, until_is
 from tests.plugins.webhook.receivers import receiver
 from tests.releases.holdings import holders
 from tests.releases.sources import ROOT, last_release_in
-from tests.system.processes import agents, all_see_exactly, until, until_is
 
 __all__ = ["agents", "receiver"]
 

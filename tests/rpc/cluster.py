@@ -5,11 +5,11 @@ from random import Random
 from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.events import Member, Query, Status, UserEvent
-from serfd.features.doctor.doctor import Doctor
-from serfd.serf.query_values import QueryParams
+from serfd.features.status.doctor.doctor import Doctor
+from serfd.protocol.serf.query_values import QueryParams
+from serfd.protocol.wire.serf_messages import encode_tags
+from serfd.protocol.wire.swim_messages import Alive, Dead, encode
 from serfd.testing import SerfCluster
-from serfd.wire.serf_messages import encode_tags
-from serfd.wire.swim_messages import Alive, Dead, encode
 
 
 def agent_of(cluster: SerfCluster) -> Agent:

@@ -9,8 +9,8 @@ from twisted.internet.task import Clock
 
 from serfd.events import QueryAnswer
 from serfd.features.rpc_commands import FullRpcFactory
-from serfd.logs.ring import LogRing
-from serfd.serf.query_values import QueryParams
+from serfd.protocol.serf.query_values import QueryParams
+from serfd.system.logs.ring import LogRing
 from tests.rpc.client import Client
 from tests.rpc.cluster import address_of, agent_of
 

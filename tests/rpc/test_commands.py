@@ -4,14 +4,14 @@ import inspect
 import pytest
 
 from serfd.agent.agent import PluginStats
-from serfd.errors import CommandError
+from serfd.base.errors import CommandError
 from serfd.events import MemberEvent, MemberEventKind, Status, UserEvent
 from serfd.features.rpc_commands import COMMANDS
+from serfd.protocol.serf.query_values import QueryParams
 from serfd.rpc import commands
 from serfd.rpc.commands import MEMBERS_PER_ITERATION
 from serfd.rpc.messages import boolean, string
 from serfd.rpc.records import EVENT_FILTERS_MAX, QUERY_END_DELAY, EventFilter
-from serfd.serf.query_values import QueryParams
 from tests.rpc.client import Client
 from tests.rpc.cluster import address_of, agent_of, announce, member, query, stopped_node
 

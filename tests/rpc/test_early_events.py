@@ -7,13 +7,13 @@ from twisted.internet.defer import DebugInfo, Deferred
 from twisted.internet.task import deferLater
 
 from serfd.agent.agent import STORE_WAIT_MAX
-from serfd.errors import JoinFailed
+from serfd.base.errors import JoinFailed
 from serfd.events import UserEvent
 from serfd.hooks import hookimpl
 from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
-from tests.host.snapshots import snapshots
+from tests.plugin_host.snapshots import snapshots
 from tests.rpc.client import Client
 from tests.rpc.cluster import stopped_node
 

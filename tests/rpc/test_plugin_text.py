@@ -2,8 +2,8 @@
 
 import pytest
 
+from serfd.base.text import readable
 from serfd.rpc.messages import pack
-from serfd.text import readable
 from tests.rpc.client import Client
 
 PLUGIN = """

@@ -11,7 +11,6 @@ from zope.interface import implementer
 
 from serfd.events import MemberEvent, MemberEventKind, QueryAnswer
 from serfd.features.rpc_commands import FullRpcFactory
-from serfd.logs.ring import LogRing
 from serfd.rpc import messages
 from serfd.rpc.records import (
     PENDING_MAX,
@@ -22,6 +21,7 @@ from serfd.rpc.records import (
     QUEUED_RECORDS_MAX,
     STREAMS_MAX,
 )
+from serfd.system.logs.ring import LogRing
 from tests.agent.network import Network
 from tests.rpc.client import OK, Client
 from tests.rpc.cluster import member, query, query_from_n2, user

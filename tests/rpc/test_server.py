@@ -7,7 +7,6 @@ from twisted.internet.task import Clock
 
 from serfd.agent.surveys import ANSWER_TIME
 from serfd.features.rpc_commands import COMMANDS, FullRpcFactory
-from serfd.logs.ring import LogRing
 from serfd.rpc.auth_throttle import DELAY_MAX
 from serfd.rpc.connection import (
     CLOSE_TIME_MAX,
@@ -15,6 +14,7 @@ from serfd.rpc.connection import (
 from serfd.rpc.records import (
     QUERY_END_DELAY,
 )
+from serfd.system.logs.ring import LogRing
 from serfd.testing import SerfCluster
 from tests.rpc.client import Client
 from tests.rpc.cluster import agent_of, query, user

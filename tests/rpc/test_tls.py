@@ -18,10 +18,10 @@ from zope.interface import implementer
 
 from serfd.config.settings import TlsFiles
 from serfd.events import UserEvent
-from serfd.net.server_tls import ServerTls
 from serfd.rpc.connection import CLOSE_TIME_MAX, LOGIN_TIME_MAX
 from serfd.rpc.connection_slots import CLIENTS_MAX
 from serfd.rpc.records import QUEUED_RECORDS_MAX
+from serfd.system.net.server_tls import ServerTls
 from tests.certificates import Authority
 
 OK = {"Error": "", "Seq": 1}

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from serfd.events import Status
-from serfd.serf.keys import INSTALL, REMOVE, USE
+from serfd.protocol.serf.keys import INSTALL, REMOVE, USE
 from serfd.sim.cluster import Cluster
 from tests.sim.clusters import agreed, plain, seeds
 

@@ -5,14 +5,14 @@ from random import Random
 import pytest
 
 from serfd.config.settings import PROFILES, Config
-from serfd.effects import Command
 from serfd.events import Status, UserEvent
+from serfd.protocol.effects import Command
+from serfd.protocol.wire.envelope import Envelope
+from serfd.protocol.wire.packet import PacketCodec
+from serfd.protocol.wire.sealing import Keyring
+from serfd.protocol.wire.swim_messages import Ping, encode
 from serfd.sim import checks
 from serfd.sim.process import Happening, IssuedCommand
-from serfd.wire.envelope import Envelope
-from serfd.wire.packet import PacketCodec
-from serfd.wire.sealing import Keyring
-from serfd.wire.swim_messages import Ping, encode
 from tests.sim.clusters import make
 
 LAN = PROFILES["lan"]

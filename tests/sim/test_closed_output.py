@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from serfd.standard_files import EXIT_BROKEN_PIPE
+from serfd.base.standard_files import EXIT_BROKEN_PIPE
 
 
 @pytest.mark.slow

@@ -4,18 +4,18 @@ import base64
 
 import pytest
 
-from serfd.effects import Address
-from serfd.errors import CommandError
+from serfd.base.errors import CommandError
 from serfd.events import Query, QueryDone, UserEvent
-from serfd.serf.coordinates import distance
-from serfd.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
-from serfd.serf.query_values import EVERYBODY, QueryParams
+from serfd.protocol.effects import Address
+from serfd.protocol.serf.coordinates import distance
+from serfd.protocol.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
+from serfd.protocol.serf.query_values import EVERYBODY, QueryParams
+from serfd.protocol.wire.envelope import Envelope
+from serfd.protocol.wire.packet import PacketCodec
+from serfd.protocol.wire.serf_messages import UserEventMessage, encode
+from serfd.protocol.wire.swim_messages import Alive
+from serfd.protocol.wire.swim_messages import encode as encode_swim
 from serfd.sim.cluster import Cluster
-from serfd.wire.envelope import Envelope
-from serfd.wire.packet import PacketCodec
-from serfd.wire.serf_messages import UserEventMessage, encode
-from serfd.wire.swim_messages import Alive
-from serfd.wire.swim_messages import encode as encode_swim
 from tests.sim.clusters import make, seeds
 
 SEEDS = seeds(1, 2, 3)

@@ -2,11 +2,11 @@
 
 import pytest
 
-from serfd.effects import Address
 from serfd.events import MemberEvent, MemberEventKind, Status
-from serfd.gossip.incarnations import HIGHEST, LEAP_MAX
+from serfd.protocol.effects import Address
+from serfd.protocol.gossip.incarnations import HIGHEST, LEAP_MAX
+from serfd.protocol.wire.swim_messages import Alive, Dead, Message, Suspect, encode
 from serfd.sim.cluster import Cluster
-from serfd.wire.swim_messages import Alive, Dead, Message, Suspect, encode
 from tests.sim.clusters import make
 
 pytestmark = pytest.mark.slow  # together they take several seconds

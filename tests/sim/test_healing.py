@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from serfd.config.durations import Seconds
 from serfd.events import Status
-from serfd.serf.search import LOST_INTERVAL
+from serfd.protocol.serf.search import LOST_INTERVAL
 from serfd.sim.cluster import Cluster
 from tests.sim.clusters import agreed, make, plain, seeds
 

@@ -3,7 +3,7 @@
 from base64 import b64encode
 
 from serfd.events import Status
-from serfd.serf.keys import INSTALL
+from serfd.protocol.serf.keys import INSTALL
 from tests.sim.clusters import make
 
 OLD = bytes(range(32))

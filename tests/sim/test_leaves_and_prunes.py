@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.events import MemberEvent, MemberEventKind, Service, Status
-from serfd.serf.snapshot import replay
+from serfd.protocol.serf.snapshot import replay
 from serfd.sim.cluster import Cluster
 from tests.sim.clusters import make, seeds
 

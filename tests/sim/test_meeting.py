@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.gossip import merges
+from serfd.protocol.gossip import merges
 from tests.sim.clusters import make, seeds
 
 

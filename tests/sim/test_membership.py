@@ -2,14 +2,14 @@
 
 import pytest
 
+from serfd.base.errors import CommandError
 from serfd.config.settings import Config
-from serfd.errors import CommandError
 from serfd.events import Status
-from serfd.serf.joins import Joined
+from serfd.protocol.serf.joins import Joined
+from serfd.protocol.wire.push_pull_state import PushPullState
+from serfd.protocol.wire.serf_messages import encode
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
-from serfd.wire.push_pull_state import PushPullState
-from serfd.wire.serf_messages import encode
 from tests.sim.clusters import agreed, make, seeds
 
 ALIVE, LEAVING, LEFT, FAILED, NONE = (

@@ -23,8 +23,10 @@ def test_the_tests_that_mutants_name_exist() -> None:
 
 
 def test_a_mutant_whose_code_has_changed_is_an_error() -> None:
-    module = Path("serfd/gossip/prober.py")
-    with pytest.raises(ValueError, match=r"'no such code' occurs 0 times in serfd/gossip/prober"):
+    module = Path("serfd/protocol/gossip/prober.py")
+    with pytest.raises(
+        ValueError, match=r"'no such code' occurs 0 times in serfd/protocol/gossip/prober"
+    ):
         Mutant("old", "a rule", module, "no such code", "").source()
 
 

@@ -5,15 +5,15 @@ import math
 import pytest
 
 from serfd.ctl.agent_output import status_of, status_text
-from serfd.effects import Connect
 from serfd.events import Status
-from serfd.gossip import lifeguard
-from serfd.gossip.disputes import Dispute
-from serfd.gossip.lifeguard import HOLD_MAX
-from serfd.wire.swim_messages import IndirectPing, Ping
-from serfd.wire.watch_messages import Heartbeat, Inquiry, encode
+from serfd.protocol.effects import Connect
+from serfd.protocol.gossip import lifeguard
+from serfd.protocol.gossip.disputes import Dispute
+from serfd.protocol.gossip.lifeguard import HOLD_MAX
+from serfd.protocol.wire.swim_messages import IndirectPing, Ping
+from serfd.protocol.wire.watch_messages import Heartbeat, Inquiry, encode
+from tests.features.failover.many_leases import with_keys
 from tests.one_node import OneNode, address
-from tests.ownership.many_leases import with_keys
 from tests.sim.clusters import make, seeds
 from tests.sim.fast_clusters import fast_cluster, keys
 from tests.sim.watched_member import just_after_a_heartbeat, until_failed, watched

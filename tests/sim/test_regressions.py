@@ -5,7 +5,7 @@ from functools import partial
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.events import Status
-from serfd.serf.members import LEAVING_MAX
+from serfd.protocol.serf.members import LEAVING_MAX
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
 from tests.sim.clusters import make

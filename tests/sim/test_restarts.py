@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from serfd.events import Query, Status, UserEvent
-from serfd.serf.handled import DIGESTS_MAX, Handled, digest_of
+from serfd.protocol.serf.handled import DIGESTS_MAX, Handled, digest_of
 from tests.one_node import OneNode
-from tests.serf.messages import query, user_event
-from tests.serf.snapshot_lines import written
+from tests.protocol.serf.messages import query, user_event
+from tests.protocol.serf.snapshot_lines import written
 from tests.sim.clusters import make, seeds
 
 

@@ -6,14 +6,14 @@ import pytest
 from msgspec.structs import replace
 
 from serfd.agent.problem_list import ProblemList
+from serfd.base.errors import CommandError
 from serfd.config.settings import Config
-from serfd.errors import CommandError
 from serfd.events import HEALTHS, SERVICES_TAG, MemberEvent, Status, Trust
-from serfd.serf import service_fetches, service_store
-from serfd.serf.services import WAIT_MAX
+from serfd.protocol.serf import service_fetches, service_store
+from serfd.protocol.serf.services import WAIT_MAX
+from serfd.protocol.wire import service_messages as wire
+from serfd.protocol.wire.swim_messages import Ack, encode
 from serfd.sim.cluster import Cluster
-from serfd.wire import service_messages as wire
-from serfd.wire.swim_messages import Ack, encode
 from tests.sim.clusters import make
 from tests.sim.services import API, WEB, publish, seen, spread
 

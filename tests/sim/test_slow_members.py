@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from serfd.agent.problem_list import ProblemList
 from serfd.events import Status
-from serfd.serf.service_fetches import PAUSE_MAX
-from serfd.serf.services import WAIT_MAX
-from serfd.wire.swim_messages import Suspect
+from serfd.protocol.serf.service_fetches import PAUSE_MAX
+from serfd.protocol.serf.services import WAIT_MAX
+from serfd.protocol.wire.swim_messages import Suspect
 from tests.one_node import OneNode
 from tests.sim.clusters import make, seeds
 from tests.sim.services import API, WEB, publish, seen, spread

@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.serf.joins import Joined
+from serfd.protocol.serf.joins import Joined
 from serfd.sim.streams import SEGMENT_MAX
 from tests.sim.clusters import make
 

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from serfd.base.errors import CommandError
 from serfd.ctl.job_secret import sealed
-from serfd.errors import CommandError
 from serfd.hooks import ProvidedInstance
 from tests.sweep.audits import Span
 

@@ -9,15 +9,15 @@ from random import Random
 from twisted.internet.defer import Deferred, fail
 
 from serfd.agent.joining import ClusterJoin
+from serfd.base.errors import CommandError
 from serfd.config.load import load
-from serfd.errors import CommandError
 from serfd.events import MemberEvent, Status
 from serfd.sim.cluster import Cluster
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
 from serfd.sim.process import STARTS, End
 from serfd.sim.truth import SHUTS_DOWN, Spell
-from serfd.subprocesses.process import ProcessResult
+from serfd.system.subprocesses.process import ProcessResult
 from serfd.testing.virtual_daemon import VirtualDaemon
 from serfd.testing.virtual_machine import EPOCH
 from tests.sweep import links

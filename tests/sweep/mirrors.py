@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from serfd.events import MemberEvent, MemberEventKind, ip_text
 from serfd.sim.faults import Kind
 from serfd.sim.truth import ALL
-from serfd.subprocesses.process import ProcessResult
+from serfd.system.subprocesses.process import ProcessResult
 from tests.sweep.audits import ORDERLY, RECOVERY, STARTUP, Complaint
 
 PROGRAM = "./mirror"

@@ -6,7 +6,7 @@ from math import inf
 
 from twisted.internet.defer import CancelledError
 
-from serfd.errors import CommandError
+from serfd.base.errors import CommandError
 from serfd.sim.faults import Kind
 from serfd.sim.truth import Spell
 from tests.sweep.audits import Span

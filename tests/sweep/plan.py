@@ -6,7 +6,7 @@ from math import inf
 from random import Random
 from typing import NamedTuple
 
-from serfd.package_files import bundled_plugins
+from serfd.base.package_files import bundled_plugins
 from serfd.sim.faults import Fault, Kind, draw_faults
 from tests.sweep import deploys, links, mirrors
 from tests.sweep.outputs import FILTERED, OUTPUTS

@@ -11,13 +11,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from serfd.events import UserEvent
-from serfd.logs.formats import details_of
-from serfd.ownership.election.rendezvous import hash_of, rank
-from serfd.serf.joins import PAST_WINDOW
+from serfd.features.failover.election.rendezvous import hash_of, rank
+from serfd.protocol.serf.joins import PAST_WINDOW
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
 from serfd.sim.truth import Shares, Spell, Truth
+from serfd.system.logs.formats import details_of
 from serfd.testing.virtual_machine import EPOCH
 from tests.sweep import deploy_audits, mirrors, operators
 from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint

@@ -4,8 +4,8 @@ import pytest
 
 from serfd.sim.process import Happening
 from serfd.sim.truth import Shares, Truth
+from tests.end_to_end.deliveries import account
 from tests.sweep.audits import Audit, Span
-from tests.system.deliveries import account
 
 ABC = ["a", "b", "c"]
 

@@ -7,8 +7,8 @@ from itertools import dropwhile
 
 import pytest
 
-from tests.system.pages import ADDED, COMMAND, SAVED, blocks, comparable, with_status
-from tests.system.processes import LIMIT, until_is
+from tests.end_to_end.pages import ADDED, COMMAND, SAVED, blocks, comparable, with_status
+from tests.end_to_end.processes import LIMIT, until_is
 from tests.systemd.machines import Machine
 from tests.systemd.units import documented
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.system.processes import LIMIT, until
+from tests.end_to_end.processes import LIMIT, until
 
 BOOT = Path(__file__).with_name("boot.sh")
 SOURCE = Path(__file__).parents[2]

@@ -3,7 +3,7 @@
 import json
 import re
 
-from tests.system.pages import ADDED, SAVED, Block, blocks
+from tests.end_to_end.pages import ADDED, SAVED, Block, blocks
 from tests.systemd.machines import Machine
 from tests.systemd.whole_site import ADDRESS, DEPLOY_LIMIT, LOAD, Site
 

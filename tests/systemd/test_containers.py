@@ -9,10 +9,10 @@ from functools import partial
 
 import pytest
 
+from tests.end_to_end.pages import COMMAND, blocks
+from tests.end_to_end.podman import image_archive
+from tests.end_to_end.processes import until_is
 from tests.programs import require
-from tests.system.pages import COMMAND, blocks
-from tests.system.podman import image_archive
-from tests.system.processes import until_is
 from tests.systemd import units
 from tests.systemd.conftest import installation
 from tests.systemd.guides import lines, share_the_job_secret, shown
@@ -102,7 +102,7 @@ def see(host: Machine, transcript: str) -> None:
 
 
 def route_to_containers(edge: Machine, *apps: Machine) -> None:
-    """Follow the guide as far as DNS, which tests/system/test_containers.py covers."""
+    """Follow the guide as far as DNS, which tests/end_to_end/test_containers.py covers."""
     for name, host in zip(("edge", "app1", "app2"), (edge, *apps), strict=True):
         join = "" if host is edge else f'retry_join = ["{edge.address}"]\n'
         host.configure(f'node_name = "{name}"\n{join}')

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.pages import blocks
+from tests.end_to_end.pages import blocks
 from tests.systemd.guides import Hosts, follow
 from tests.systemd.machines import PROGRAMS, booted
 

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.system.pages import COMMAND
-from tests.system.processes import LIMIT, until
+from tests.end_to_end.pages import COMMAND
+from tests.end_to_end.processes import LIMIT, until
 from tests.systemd.guides import follow
 from tests.systemd.machines import PROGRAMS, SOURCE
 from tests.systemd.units import add_units, documented, quoted

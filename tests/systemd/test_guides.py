@@ -3,7 +3,7 @@
 import pytest
 
 from serfd import __version__
-from tests.system.pages import COMMAND
+from tests.end_to_end.pages import COMMAND
 from tests.systemd.guides import OFFLINE, Hosts, follow, hosts, share_the_job_secret
 from tests.systemd.machines import BOOT_LIMIT, PROGRAMS
 from tests.systemd.units import documented

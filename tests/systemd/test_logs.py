@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.podman import image_archive
+from tests.end_to_end.podman import image_archive
 from tests.systemd.conftest import installation
 from tests.systemd.guides import Hosts, follow, hosts, share_the_job_secret
 from tests.systemd.machines import PROGRAMS, booted

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system import http_load
+from tests.end_to_end import http_load
 from tests.systemd.machines import PROGRAMS, Machine
 from tests.systemd.units import add_units, documented
 

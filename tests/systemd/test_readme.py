@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.pages import blocks
-from tests.system.shell import Shell
+from tests.end_to_end.pages import blocks
+from tests.end_to_end.shell import Shell
 from tests.systemd.machines import BOOT_LIMIT, SOURCE, Machine, booted, fresh_debian
 
 pytestmark = pytest.mark.interop("ip", "systemd-nspawn", "debootstrap")

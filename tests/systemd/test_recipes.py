@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.pages import COMMAND, DOCS, SAVED, blocks
-from tests.system.processes import until_is
+from tests.end_to_end.pages import COMMAND, DOCS, SAVED, blocks
+from tests.end_to_end.processes import until_is
 from tests.systemd.conftest import installation
 from tests.systemd.guides import OFFLINE, lines, shown
 from tests.systemd.machines import PROGRAMS, Machine, booted

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.system.processes import until
+from tests.end_to_end.processes import until
 from tests.systemd.machines import PROGRAMS, Machine
 from tests.systemd.units import add_units, documented
 

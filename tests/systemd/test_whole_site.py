@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.system.processes import until
+from tests.end_to_end.processes import until
 from tests.systemd.machines import SOURCE
 from tests.systemd.whole_site import ADDRESS, DEPLOY_LIMIT, LOAD, PAGE, SLOW_START, VERSIONS, Site
 

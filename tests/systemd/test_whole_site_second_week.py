@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.system.processes import until, until_is
+from tests.end_to_end.processes import until, until_is
 from tests.systemd.machines import Machine
 from tests.systemd.second_week import BLOG_STATUS, SecondWeek
 from tests.systemd.whole_site import ADDRESS, DEPLOY_LIMIT, Site

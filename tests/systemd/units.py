@@ -2,7 +2,7 @@
 
 import re
 
-from tests.system.pages import DOCS
+from tests.end_to_end.pages import DOCS
 from tests.systemd.machines import Machine
 
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
-from tests.system import http_load
-from tests.system.processes import until
+from tests.end_to_end import http_load
+from tests.end_to_end.processes import until
 from tests.systemd.machines import SOURCE, Cut, Machine, booted, fresh_debian
 
 PAGE = (

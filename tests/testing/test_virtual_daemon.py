@@ -8,13 +8,13 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import LoopingCall, deferLater
 
+from serfd.base.errors import CommandError, JoinFailed
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
-from serfd.errors import CommandError, JoinFailed
 from serfd.events import Event, MemberEvent, Query, QueryAnswer, Status, UserEvent
-from serfd.serf.query_values import QueryParams
+from serfd.protocol.serf.query_values import QueryParams
 from serfd.sim.cluster import Cluster
-from serfd.subprocesses.process import ProcessResult
+from serfd.system.subprocesses.process import ProcessResult
 from serfd.testing.virtual_daemon import VirtualDaemon
 from serfd.testing.virtual_machine import VirtualMachine
 from serfd.testing.virtual_reactor import VirtualReactor

@@ -3,8 +3,8 @@
 import pytest
 from twisted.internet.protocol import Factory, Protocol
 
-from serfd.effects import Address
-from serfd.errors import ConfigError
+from serfd.base.errors import ConfigError
+from serfd.protocol.effects import Address
 from serfd.testing.virtual_ports import VirtualOpener
 
 WHERE = "127.0.0.1:80"

@@ -5,8 +5,8 @@ import logging
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 
+from serfd.base.errors import CommandError
 from serfd.config.settings import Config
-from serfd.errors import CommandError
 from serfd.sim.cluster import Cluster
 from serfd.testing.log import HookFailed, PluginLog
 from serfd.testing.waiting import GRACE, NOTES_MAX, POLL_INTERVAL, Waiter

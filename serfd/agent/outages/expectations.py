@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from serfd.agent.outages.expected_service import Record
+from serfd.agent.outages.outage import UNMET
 from serfd.agent.outages.outages import Outages
 from serfd.agent.outages.records_file import RecordsFile
 from serfd.agent.outages.rules import vanished_services
-from serfd.agent.outages.values import UNMET
-from serfd.bounded import BoundedMap
-from serfd.net.timer import Timer
-from serfd.problems import ProblemSet, Report, Retraction
+from serfd.base.bounded import BoundedMap
+from serfd.base.problems import ProblemSet, Report, Retraction
+from serfd.system.net.timer import Timer
 
 INSTALLED_MAX = 256
 """Services that plugins may expect at a time; one more pushes out the oldest."""

@@ -12,10 +12,10 @@ from operator import attrgetter
 from msgspec import Struct
 from msgspec.structs import replace
 
+from serfd.agent.outages.outage import UNMET, Outage
 from serfd.agent.outages.presence import REMEMBERED_MAX, Census, Gap
-from serfd.agent.outages.values import UNMET, Outage
-from serfd.problem_ids import due_to_any, problem_id
-from serfd.problems import NodeProblem, printable
+from serfd.base.problem_ids import due_to_any, problem_id
+from serfd.base.problems import NodeProblem, printable
 
 NAMED_MAX = 5
 """The most members that a shortage names; it counts the others."""

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from serfd.agent.outages.values import DOWN_TAG
+from serfd.agent.outages.outage import DOWN_TAG
 from serfd.events import Instance, Member, health_in
 
 RESTART_TIME = 15.0

@@ -9,12 +9,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from serfd.agent.outages.expected_service import Record, judged, shortage
+from serfd.agent.outages.outage import Outage
 from serfd.agent.outages.presence import Census, Presence
-from serfd.agent.outages.values import Outage
 from serfd.agent.view.catalog import Catalog
+from serfd.base.problems import NodeProblem, printable
 from serfd.events import STICKY, Instance, Member, health_in
-from serfd.problems import NodeProblem, printable
-from serfd.serf.missing import Missing
+from serfd.protocol.serf.missing import Missing
 
 GRACE = 30.0
 """Seconds that a new instance has to pass its checks, which begin as critical."""

@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from serfd.address import is_port, ports_in
+from serfd.agent.arguments import checks_arguments
 from serfd.agent.view.selection import Selection
-from serfd.arguments import checks_arguments
+from serfd.base.address import is_port, ports_in
 from serfd.events import SERVICES_TAG, Instance, Member, Service, Status, derived, health_in
 
 RULE_SETS_MAX = 16

@@ -4,7 +4,7 @@
 has lost its only peer would wait for ever. So the rules differ in what a wrong action costs, and
 each says why. tests/agent/view/test_may_act.py shows them side by side.
 
-Leases and their voters are described in `serfd.ownership`.
+Leases and their voters are described in `serfd.features.failover`.
 """
 
 from typing import NamedTuple

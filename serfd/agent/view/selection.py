@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
-from serfd.arguments import checked
+from serfd.agent.arguments import checked
 from serfd.events import Member, Status
-from serfd.serf.patterns import matcher
+from serfd.protocol.serf.patterns import matcher
 
 NOT_WELL = ("health=critical", "health=maint")
 """The tags of unhealthy members; the `health` plugin sets them."""

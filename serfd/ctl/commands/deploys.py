@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import time
 
+from serfd.base.text import escape_line
 from serfd.ctl.invocation import Misuse, connect, render, wants_json
 from serfd.ctl.output import columns, json_text
 from serfd.ctl.service_output import some_names
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from typing import Any
 
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 _REMARK_BY_STATE = {
     "current": "",

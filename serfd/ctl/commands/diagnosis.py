@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from time import gmtime, localtime, strftime
 
+from serfd.base.text import escape_line
 from serfd.client.commands import Request
 from serfd.ctl.agent_output import problem_rows
 from serfd.ctl.invocation import (
@@ -18,14 +19,13 @@ from serfd.ctl.invocation import (
     with_notice,
 )
 from serfd.ctl.output import columns, json_text
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Any
 
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 ENTRIES = 1000
 """The most entries that `history` shows without -limit."""

@@ -9,17 +9,17 @@ from __future__ import annotations
 
 import gc
 
+from serfd.base.text import shown
 from serfd.client import commands
 from serfd.ctl.invocation import CommandFailure, Misuse, complain, connect, parse_tags, render
 from serfd.ctl.output import address_text, json_text, member_name
-from serfd.text import shown
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Any
 
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 ALL_MEMBERS = "serf"
 """The group of all members in the inventory."""

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from serfd.client.connection import Connection
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 
 def monitor(given: Parsed) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 
+from serfd.base.text import escape_line
 from serfd.client import commands
 from serfd.client.errors import ConnectionClosed
 from serfd.ctl.invocation import (
@@ -22,7 +23,6 @@ from serfd.ctl.invocation import (
     with_notice,
 )
 from serfd.ctl.output import json_text
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from serfd.client.commands import Request
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 
 def maint(given: Parsed) -> str:

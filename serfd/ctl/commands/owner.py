@@ -5,19 +5,19 @@ from __future__ import annotations
 import sys
 from time import gmtime, localtime, strftime
 
+from serfd.base.text import escape_line
 from serfd.client.commands import MOVE_TIMEOUT, move_resource, resources
 from serfd.client.errors import RpcError
 from serfd.client.protocol import UNSUPPORTED_COMMAND
 from serfd.ctl.invocation import CommandFailure, Misuse, connect, render, say, wants_json
 from serfd.ctl.output import columns, json_text
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Any
 
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 NAMES_MAX = 8
 """Members that `serfctl owner` names in a note on those that it could not ask."""

@@ -11,12 +11,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from serfd import installation
+from serfd.base import installation
+from serfd.base.errors import EXIT_DROP_INS, DropInsRefused
 from serfd.ctl.added_packages import Change, Generation, changing
 from serfd.ctl.commands.init import CONFIG_DIR, DROP_IN_DIR, STATE_DIR
 from serfd.ctl.invocation import CommandFailure, Misuse
 from serfd.ctl.pip import Pip
-from serfd.errors import EXIT_DROP_INS, DropInsRefused
 
 _BOOTED_BY_SYSTEMD = "/run/systemd/system"
 

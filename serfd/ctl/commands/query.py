@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from serfd.base.text import escape_line
 from serfd.client import commands
 from serfd.client.envelopes import envelope
 from serfd.client.errors import ConnectionClosed, RpcError, SerfError
@@ -25,7 +26,6 @@ from serfd.ctl.invocation import (
 )
 from serfd.ctl.output import answer_text, json_text, member_name, payload_text
 from serfd.ctl.service_output import some_names
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from serfd.client.connection import Connection
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 SILENT_SHOWN = 50
 """The most members that are named as living but silent, and likewise as down."""

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import sys
 
+from serfd.base.text import escape_line
 from serfd.client.values import Instance
 from serfd.ctl.invocation import Misuse, complain, connect, render, wants_json
 from serfd.ctl.output import columns, json_text
 from serfd.ctl.terminal import table, wants_colour
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Any
 
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 _HEADINGS = ("SERVICE", "NODE", "HEALTH", "ADDRESS", "ID", "TAGS")
 

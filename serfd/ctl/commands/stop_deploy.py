@@ -7,18 +7,18 @@ from __future__ import annotations
 
 import json
 
+from serfd.base.text import escape_line
 from serfd.client.commands import query
 from serfd.ctl.invocation import CommandFailure, Misuse, connect, render, say, wants_json
 from serfd.ctl.job_secret import author, given_secret, sealed, secret_hint
 from serfd.ctl.output import json_text, payload_text
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
 
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 STOP = "run-stop"
 """The name of the query."""

@@ -17,6 +17,7 @@ from textwrap import wrap
 from threading import Event, Thread
 from time import monotonic, strftime
 
+from serfd.base.text import escape_line
 from serfd.client.commands import CHANGES, resources
 from serfd.client.errors import ConnectionClosed
 from serfd.ctl.agent_output import report_of, status_of, status_rows
@@ -25,7 +26,6 @@ from serfd.ctl.invocation import CommandFailure, connect, render, say
 from serfd.ctl.output import change_text, columns, member_name, member_rows
 from serfd.ctl.service_output import instances_of, service_rows
 from serfd.ctl.terminal import health_of, table, wants_colour, with_health
-from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from serfd.client.connection import Connection
-    from serfd.options import Parsed
+    from serfd.config.options import Parsed
 
 INTERVAL = 1.0
 """Seconds between two questions to the agent."""

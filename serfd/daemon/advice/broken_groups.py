@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from msgspec import Struct, structs
 
 from serfd.config.settings import Config
-from serfd.host.loader import LoadedPlugin, prepare_all
-from serfd.ownership.resources.groups import Groups, NoLeaderError
+from serfd.features.failover.resources.groups import Groups, NoLeaderError
+from serfd.plugin_host.loader import LoadedPlugin, prepare_all
 
 
 class _Resource(Struct):
@@ -72,6 +72,6 @@ def _resources_of(plugin: LoadedPlugin, config: Config) -> Iterator[_Resource]:
 
 def _is_resource(table: object) -> bool:
     # Imported late, because a configuration without resources needs none of their code.
-    from serfd.ownership.resources.settings import ResourceSettings
+    from serfd.features.failover.resources.settings import ResourceSettings
 
     return isinstance(table, ResourceSettings)

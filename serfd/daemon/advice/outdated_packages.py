@@ -2,8 +2,8 @@
 
 import logging
 
-from serfd.installation import are_added_packages_outdated
-from serfd.problems import NodeProblem, Report
+from serfd.base.installation import are_added_packages_outdated
+from serfd.base.problems import NodeProblem, Report
 
 _log = logging.getLogger("serfd.agent")
 

@@ -13,7 +13,7 @@ import zlib
 from contextlib import suppress
 
 from serfd.config.settings import Config
-from serfd.subprocesses.own_files import keep_from_forks
+from serfd.system.subprocesses.own_files import keep_from_forks
 
 _LOCK = struct.Struct("hhqqi0q")
 """Linux's `struct flock`: type, whence, start, length and pid."""

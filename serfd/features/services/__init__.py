@@ -1,9 +1,9 @@
 """This node's own instances of services: their definitions, checks and maintenance.
 
 When an instance changes, `Registry` announces that first and stores it afterwards, so that a
-hanging disk never holds back a withdrawal. In the protocol, `serfd.serf.services` puts a digest
-into a tag, by which other members fetch the definitions. There, `serfd.agent.view` takes over:
-`Catalog` and `Watches` lead to files, DNS, HTTP and leases, and `ServiceChanges` to plugins.
+hanging disk never holds back a withdrawal. In the protocol, `serfd.protocol.serf.services` puts a
+digest into a tag, by which other members fetch the definitions. There, `serfd.agent.view` takes
+over: `Catalog` and `Watches` lead to files, DNS, HTTP and leases, and `ServiceChanges` to plugins.
 
 Words:
 
@@ -16,7 +16,8 @@ Words:
     overdue      an unattended withdrawal that has lasted for `return_timeout`
     standby      a node whose checks may pass only while it holds a resource
 
-`serfd.features.checks` runs the checks, and defines their plans, reports and verdicts.
+`checks/` runs the checks, and defines their plans, reports and verdicts. `drain/` withdraws
+instances, and waits for the members that read them.
 """
 
 from typing import TYPE_CHECKING

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
-from serfd.limits import Bucket
-from serfd.net.timer import Timer
+from serfd.base.limits import Bucket
+from serfd.system.net.timer import Timer
 
 ANNOUNCEMENT_RATE = 10.0
 ANNOUNCEMENT_BURST = 5.0

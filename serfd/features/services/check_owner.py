@@ -14,10 +14,10 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.running_node import RunningNode
 from serfd.config.durations import Seconds
-from serfd.subprocesses.process import ProcessResult, inherited_environment
+from serfd.system.subprocesses.process import ProcessResult, inherited_environment
 
 if TYPE_CHECKING:
-    from serfd.features.checks.rounds import Rounds
+    from serfd.features.services.checks.rounds import Rounds
 
 Record: TypeAlias = Callable[[str, str], None]
 """Adds an entry to the history: its kind and its text."""
@@ -48,7 +48,7 @@ class NodeCheckOwner:
     def rounds(self, changed: Callable[[str], None], *, rate: float, file: Path | None) -> "Rounds":
         """Return new `Rounds` of this owner."""
         # Only now: with the HTTP client, checks add 0.15 MiB and a tenth to the time of a start.
-        from serfd.features.checks.rounds import Rounds
+        from serfd.features.services.checks.rounds import Rounds
 
         return Rounds(self, changed, rate=rate, file=file)
 

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, NamedTuple, Self, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
+from serfd.base.errors import CommandError
+from serfd.base.text import is_printable
 from serfd.config.checks import has_only_path
 from serfd.config.services import ServiceCheck, ServiceSettings
-from serfd.errors import CommandError
-from serfd.text import is_printable
-from serfd.wire.portable_text import escaped
+from serfd.protocol.wire.portable_text import escaped
 
 if TYPE_CHECKING:
-    from serfd.features.checks.plan import CheckPlan
+    from serfd.features.services.checks.plan import CheckPlan
 
 NODE = ""
 """Stands for the whole node where the id of an instance is expected."""
@@ -182,7 +182,7 @@ class Definitions(NamedTuple):
     def _plan(self, instance: str, check: ServiceCheck, *, needs_extras: bool) -> "CheckPlan":
         # The import is late because checks, with their HTTP client, take 0.15 MiB and make serfd's
         # start a tenth slower.
-        from serfd.features.checks.plan import CheckPlan
+        from serfd.features.services.checks.plan import CheckPlan
 
         given = check
         if has_only_path(given):

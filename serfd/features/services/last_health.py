@@ -15,12 +15,12 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from serfd.agent.running_node import RunningNode
-from serfd.features.checks.verdict import Health
+from serfd.features.services.checks.verdict import Health
 from serfd.features.services.definitions import NODE
-from serfd.net.timer import Timer
-from serfd.storage.outdated_files import set_aside
-from serfd.storage.state_file import StateFile
-from serfd.subprocesses.pid_file import boot_id
+from serfd.system.net.timer import Timer
+from serfd.system.storage.outdated_files import set_aside
+from serfd.system.storage.state_file import StateFile
+from serfd.system.subprocesses.pid_file import boot_id
 
 T = TypeVar("T")
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from serfd.config.instance_fields import declared_fields
 from serfd.events import Service
-from serfd.features.checks.verdict import Health
+from serfd.features.services.checks.verdict import Health
 from serfd.features.services.definitions import Definitions, changed_keys
 from serfd.features.services.node_health import MAINTENANCE
 

@@ -11,11 +11,11 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from serfd.base.errors import CommandError
 from serfd.config.durations import Seconds
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
-from serfd.errors import CommandError
-from serfd.features.checks.verdict import Finding, Health, one_line
+from serfd.features.services.checks.verdict import Finding, Health, one_line
 from serfd.features.services.definitions import Definitions, duration_text
 
 

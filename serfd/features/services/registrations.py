@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 from twisted.internet.defer import Deferred
 
 from serfd.agent.running_node import RunningNode
+from serfd.base.errors import CommandError, ConfigError
 from serfd.config.services import ServiceCheck, ServiceSettings
-from serfd.errors import CommandError, ConfigError
 from serfd.features.services import last_provisions
 from serfd.features.services.definitions import Definitions, validate_path
 from serfd.features.services.last_provisions import LastProvisions

@@ -10,14 +10,14 @@ from math import inf
 from typing import NamedTuple
 
 from serfd.agent.running_node import RunningNode
+from serfd.base.problem_ids import problem_id
+from serfd.base.problems import NodeProblem, ProblemSet
 from serfd.events import Service
 from serfd.features.services.definitions import NODE
 from serfd.features.services.maintenance import Maintenance
 from serfd.features.services.returns import Returns
 from serfd.features.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Scope, Withdrawal
-from serfd.net.timer import Timer
-from serfd.problem_ids import problem_id
-from serfd.problems import NodeProblem, ProblemSet
+from serfd.system.net.timer import Timer
 
 
 class _UnattendedSince(NamedTuple):

@@ -6,10 +6,10 @@ The `Registry` calls `review` after it has updated the statuses of the checks.
 from collections.abc import Callable
 from typing import NamedTuple
 
-from serfd.features.services.checks import Checks
 from serfd.features.services.definitions import NODE
 from serfd.features.services.maintenance import Maintenance
 from serfd.features.services.registrations import Registrations
+from serfd.features.services.running_checks import Checks
 from serfd.features.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Scope, Withdrawal
 
 PROVIDERS_WAIT = 120.0

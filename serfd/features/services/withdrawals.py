@@ -14,7 +14,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from serfd.errors import CommandError
+from serfd.base.errors import CommandError
 from serfd.features.services.definitions import NODE
 
 WITHDRAWALS_MAX = 4096

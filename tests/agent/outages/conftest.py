@@ -5,7 +5,7 @@ import pytest
 
 from serfd.ctl.cluster_output import cluster_faults, cluster_text, strict_faults, with_services
 from serfd.hooks import hookimpl
-from tests.features.drain.conftest import Wait
+from tests.features.services.drain.conftest import Wait
 
 SHOP_ON_N3 = {
     ("member", "n3", "", ""),

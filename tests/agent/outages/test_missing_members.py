@@ -5,7 +5,7 @@ import json
 import pytest
 
 from serfd.agent.outages.rules import GRACE
-from serfd.serf import missing
+from serfd.protocol.serf import missing
 from tests.agent.outages.conftest import SHOP_ON_N3, Follower
 
 pytestmark = pytest.mark.slow

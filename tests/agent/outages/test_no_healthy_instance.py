@@ -4,12 +4,12 @@ import json
 
 import pytest
 
+from serfd.agent.outages.outage import DOWN_TAG
 from serfd.agent.outages.presence import RESTART_TIME
 from serfd.agent.outages.rules import STARTING_TIME, Expected, OutageRules
-from serfd.agent.outages.values import DOWN_TAG
 from serfd.agent.view.catalog import Catalog
 from serfd.events import Member, Service, Status
-from serfd.serf.missing import Missing
+from serfd.protocol.serf.missing import Missing
 from tests.agent.outages.expectations import SETTLED, SHOP, configure, slow, unmet
 from tests.agent.outages.presence import LIMIT, NODE
 

@@ -6,7 +6,7 @@ from serfd.agent.outages.presence import RESTART_TIME
 from serfd.agent.outages.rules import Expected, OutageRules
 from serfd.agent.view.catalog import Catalog
 from serfd.events import Member, Service, Status
-from serfd.serf.missing import Missing
+from serfd.protocol.serf.missing import Missing
 from tests.agent.outages.presence import LIMIT, NODE
 
 LATER, FOR_EVER = RESTART_TIME, 100 * LIMIT

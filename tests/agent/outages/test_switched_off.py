@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.hooks import NodeProblem
-from tests.features.drain.conftest import Wait
+from tests.features.services.drain.conftest import Wait
 
 OFF = "Maintenance: n3: switched off or unreachable, which is no outage"
 

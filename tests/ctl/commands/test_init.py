@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from serfd import package_files
+from serfd.base import package_files
 from serfd.config.load import load
 from serfd.daemon import packaged_unit, unit_variables
 from tests.own_network import HOST, INTERFACE, ip, own_network

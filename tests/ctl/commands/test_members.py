@@ -8,8 +8,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from serfd.client import values
-from serfd.serf.coordinates import Coordinate
-from serfd.serf.coordinates import distance as distance_of_agent
+from serfd.protocol.serf.coordinates import Coordinate
+from serfd.protocol.serf.coordinates import distance as distance_of_agent
 from tests.ctl.runs import done, member_map, record, recorded
 from tests.fake_agent import HELLO, RecordedAgent, reply
 

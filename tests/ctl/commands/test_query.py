@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from serfd.serf.patterns import rpc_matcher
+from serfd.protocol.serf.patterns import rpc_matcher
 from tests.ctl.runs import done, member_map, record
 from tests.fake_agent import HELLO, FakeAgent, RecordedAgent, reply
 

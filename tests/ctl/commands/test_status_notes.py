@@ -6,7 +6,7 @@ import sys
 import msgspec
 import pytest
 
-from serfd.features.overview.values import ClusterStatus
+from serfd.features.status.overview.cluster_status import ClusterStatus
 from tests.ctl.runs import member_map
 from tests.fake_agent import HELLO, RecordedAgent, frames, reply
 

@@ -9,7 +9,7 @@ from serfd.config.load import load
 from serfd.config.outside import OutsideText
 from serfd.config.settings import Config
 from serfd.daemon.advice import missing_programs as advice
-from tests.system.processes import LIMIT, until
+from tests.end_to_end.processes import LIMIT, until
 
 
 @pytest.fixture(autouse=True)

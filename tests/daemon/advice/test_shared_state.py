@@ -9,7 +9,7 @@ import pytest
 from serfd.config.settings import Config
 from serfd.daemon.advice import shared_state
 from serfd.daemon.advice.shared_state import warn_of_shared_state
-from serfd.storage.atomic_file import write_atomically
+from serfd.system.storage.atomic_file import write_atomically
 
 
 @pytest.fixture(autouse=True)

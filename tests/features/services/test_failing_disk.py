@@ -2,11 +2,11 @@
 
 import pytest
 
-from serfd.errors import CommandError, NotStored
+from serfd.base.errors import CommandError, NotStored
 from serfd.hooks import Owners
-from serfd.storage.disk_deadline import WRITE_TIME_MAX
-from serfd.storage.state_file import RETRY
-from serfd.storage.tags_file import load_tags
+from serfd.system.storage.disk_deadline import WRITE_TIME_MAX
+from serfd.system.storage.state_file import RETRY
+from serfd.system.storage.tags_file import load_tags
 from tests.agent.outcomes import outcome
 from tests.features.services.hanging_disk import HangingDisk
 from tests.plugins.agents import agent_in

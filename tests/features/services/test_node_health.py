@@ -3,8 +3,8 @@
 import pytest
 from twisted.internet.defer import fail
 
-from serfd.errors import CommandError
-from serfd.storage.tags_file import load_tags
+from serfd.base.errors import CommandError
+from serfd.system.storage.tags_file import load_tags
 
 
 @pytest.fixture

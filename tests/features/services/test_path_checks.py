@@ -5,9 +5,9 @@ from ipaddress import ip_address
 
 import pytest
 
+from serfd.base.errors import ConfigError
 from serfd.config.services import ServiceCheck, ServiceSettings
-from serfd.errors import ConfigError
-from serfd.features.checks import check
+from serfd.features.services.checks import check
 from serfd.features.services.definitions import CHECK_SIZE_MAX
 from serfd.features.services.provisions import ProvidedInstance
 from serfd.features.services.registry import Registry

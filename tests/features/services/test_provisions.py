@@ -3,9 +3,9 @@
 import pytest
 
 from serfd.hooks import CommandError, ProvidedInstance
-from serfd.wire.excerpts import DEFINITIONS_MAX
-from serfd.wire.service_messages import WHOLE_MAX
-from serfd.wire.service_rows import INSTANCES_MAX
+from serfd.protocol.wire.excerpts import DEFINITIONS_MAX
+from serfd.protocol.wire.service_messages import WHOLE_MAX
+from serfd.protocol.wire.service_rows import INSTANCES_MAX
 from tests.plugins.agents import agent_in
 
 WEB = ProvidedInstance({"port": 80})

@@ -6,12 +6,12 @@ import tracemalloc
 
 import pytest
 
+from serfd.base.errors import ConfigError
 from serfd.config.services import ServiceCheck, ServiceSettings
-from serfd.errors import ConfigError
 from serfd.events import MemberEvent
 from serfd.features.services.batched_call import ANNOUNCEMENT_BURST, ANNOUNCEMENT_RATE
 from serfd.hooks import Health
-from serfd.wire.service_rows import INSTANCES_MAX
+from serfd.protocol.wire.service_rows import INSTANCES_MAX
 from tests.plugins.agents import agent_in
 
 TTL = {"ttl": "1h"}

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from serfd.storage.open_files import LOOK_INTERVAL
+from serfd.system.storage.open_files import LOOK_INTERVAL
 from tests.plugins.agents import Idle
 
 

@@ -5,12 +5,12 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, sync_playwright
 
-from tests.interop.dashboard.pages import Dashboard, serve, url_of
-from tests.programs import CHROMIUM_OPTIONS, require
-from tests.system.processes import (
+from tests.end_to_end.processes import (
     Agents,
     free_port,
 )
+from tests.interop.dashboard.pages import Dashboard, serve, url_of
+from tests.programs import CHROMIUM_OPTIONS, require
 
 
 @pytest.fixture(scope="package")

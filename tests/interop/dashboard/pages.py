@@ -8,13 +8,13 @@ from urllib.request import urlopen
 
 from playwright.sync_api import BrowserContext, Page, Route, ViewportSize, expect
 
-from tests.plugins.http.http_clients import TOKENS
-from tests.system.processes import (
+from tests.end_to_end.processes import (
     LIMIT,
     LOCAL,
     AgentProcess,
     Agents,
 )
+from tests.plugins.http.http_clients import TOKENS
 
 HOSTILE = "<img src=x onerror=alert(1)>"
 PHONE = ViewportSize(width=360, height=640)

@@ -8,8 +8,8 @@ from playwright.sync_api import Page, expect
 
 from plugins.http.access import SESSIONS_MAX
 from serfd.client import connect
+from tests.end_to_end.processes import LOCAL, Agents, until
 from tests.interop.dashboard.pages import Dashboard, log_in, row, submit
-from tests.system.processes import LOCAL, Agents, until
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 

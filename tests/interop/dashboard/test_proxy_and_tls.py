@@ -7,10 +7,10 @@ import pytest
 from playwright.sync_api import Browser, Error, expect
 
 from tests.certificates import Authority
+from tests.end_to_end.processes import LOCAL, Agents, free_port, run, until
 from tests.interop.dashboard.pages import Dashboard, row, serve, submit, url_of
 from tests.interop.proxy import NGINX, running
 from tests.programs import require
-from tests.system.processes import LOCAL, Agents, free_port, run, until
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 

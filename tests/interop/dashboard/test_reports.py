@@ -8,8 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from serfd.client import connect
+from tests.end_to_end.processes import LOCAL, SERFCTL, Agents, run, until
 from tests.interop.dashboard.pages import Dashboard, log_in, submit
-from tests.system.processes import LOCAL, SERFCTL, Agents, run, until
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 

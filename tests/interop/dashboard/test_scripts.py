@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
+from tests.end_to_end.processes import LOCAL, SERFCTL, Agents, run
 from tests.interop.dashboard.pages import Dashboard, log_in
-from tests.system.processes import LOCAL, SERFCTL, Agents, run
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 

@@ -10,6 +10,14 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from serfd.client import connect
+from tests.end_to_end.processes import (
+    LOCAL,
+    SERFCTL,
+    Agents,
+    free_port,
+    run,
+    until,
+)
 from tests.interop.dashboard.pages import (
     HOSTILE,
     TIMEOUT,
@@ -19,14 +27,6 @@ from tests.interop.dashboard.pages import (
     showing,
     submit,
     url_of,
-)
-from tests.system.processes import (
-    LOCAL,
-    SERFCTL,
-    Agents,
-    free_port,
-    run,
-    until,
 )
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]

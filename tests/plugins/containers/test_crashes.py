@@ -3,8 +3,8 @@
 import pytest
 
 from plugins.containers.crashes import REPLACEMENT, STEADY
-from serfd.wire.service_messages import decode_tag
-from serfd.wire.service_rows import INSTANCES_MAX
+from serfd.protocol.wire.service_messages import decode_tag
+from serfd.protocol.wire.service_rows import INSTANCES_MAX
 from tests.plugins.containers.conftest import Host
 from tests.plugins.containers.mock_engine import SOCKET
 

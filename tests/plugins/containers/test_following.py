@@ -11,7 +11,7 @@ from plugins.containers import NAMED_MAX
 from plugins.containers.engine import EVENT_MAX
 from plugins.containers.follower import COMPARISONS_MAX, PING_INTERVAL, UNREADABLE_PAUSE
 from serfd.hooks import ConfigError
-from serfd.wire.service_rows import INSTANCES_MAX
+from serfd.protocol.wire.service_rows import INSTANCES_MAX
 from tests.plugins.agents import built
 from tests.plugins.containers.mock_engine import EVENTS, NETWORK_EVENTS, SOCKET
 

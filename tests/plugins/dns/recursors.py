@@ -12,10 +12,10 @@ from plugins.dns.answers import Responder
 from plugins.dns.recursors import Recursors
 from plugins.dns.server import Server
 from serfd.hooks import Address
+from tests.end_to_end.processes import free_port
 from tests.plugins.agents import agent_in
 from tests.plugins.dns.dns_queries import LISTEN, A, decode, query
 from tests.reactors import LIMIT
-from tests.system.processes import free_port
 
 
 def rr(name, payload, ttl=60):

@@ -10,7 +10,7 @@ import pytest
 
 from plugins import http
 from plugins.http.access import Access
-from serfd.errors import ConfigError
+from serfd.base.errors import ConfigError
 from serfd.hooks import HttpPeer, HttpRequest
 from serfd.testing import SerfCluster
 from tests.certificates import Authority

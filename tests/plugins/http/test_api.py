@@ -21,7 +21,7 @@ from plugins.http.registration import Registration
 from plugins.http.resources import Resources
 from plugins.http.writes import Writes
 from serfd.hooks import HttpAnswer, HttpRequest, hookimpl, problem
-from serfd.http.server import HEAD_MAX, REQUEST_TIME_MAX
+from serfd.system.http.server import HEAD_MAX, REQUEST_TIME_MAX
 from serfd.testing import SerfCluster
 from tests.plugins.http.http_clients import TOKENS, Client, ask, follow, get
 

@@ -4,7 +4,7 @@ import pytest
 
 from plugins.http.events import STREAMS_MAX
 from serfd.hooks import NodeProblem
-from tests.features.drain.conftest import site
+from tests.features.services.drain.conftest import site
 from tests.plugins.http.http_clients import TOKENS, Client, ask
 
 __all__ = ["site"]

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from plugins.http.consul.definitions import Fields, check_table
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
-from serfd.features.checks.plan import CheckPlan
+from serfd.features.services.checks.plan import CheckPlan
 from serfd.hooks import ConfigError
 from tests.plugins.http.http_clients import TOKENS, ask, get
 
@@ -342,7 +342,7 @@ def test_without_its_extra_a_grpc_check_is_refused_and_a_stored_one_fails(start,
     table = {"check": {"grpc": "127.0.0.1:1/a.B", "tls": True, "status": "passing"}}
     put(cluster, "instances/a", table)
     put(cluster, "instances/other")
-    monkeypatch.delitem(sys.modules, "serfd.features.checks.grpc")
+    monkeypatch.delitem(sys.modules, "serfd.features.services.checks.grpc")
     monkeypatch.setitem(sys.modules, "h2", None)
     advice = "grpc needs serfd's extra `grpc`"
     assert advice in put(cluster, "instances/b", table, status=400).json["detail"]

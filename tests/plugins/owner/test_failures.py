@@ -9,9 +9,9 @@ from twisted.internet.task import Clock
 
 from plugins import owner
 from serfd.agent.asking import pack, unpack
-from serfd.features.resources.reports import Report
+from serfd.features.failover.operations.reports import Report
+from serfd.features.failover.resources.fitness import GivingUp
 from serfd.hooks import OwnedResource, ProcessResult, ResourceSettings, Status
-from serfd.ownership.resources.fitness import GivingUp
 from tests.plugins.agents import agent_in
 from tests.plugins.webhook.firing_alerts import Firing
 

@@ -7,9 +7,9 @@ import pytest
 
 from serfd.config.load import convert
 from serfd.config.services import ServiceSettings
-from serfd.features.checks.verdict import Health
+from serfd.features.failover.election.elected_keys import TAGS_SPARED
+from serfd.features.services.checks.verdict import Health
 from serfd.hooks import ConfigError, OwnedResource, ResourceSettings
-from serfd.ownership.election.elected_keys import TAGS_SPARED
 from tests.plugins.agents import Idle
 from tests.plugins.owner.resources import MAJORITY, NODES, Programs, table
 

@@ -6,8 +6,8 @@ from unittest import mock
 import pytest
 
 from serfd.config.settings import Config
+from serfd.features.failover.protocol.knowledge import Knowledge
 from serfd.hooks import ConfigError, Holder, HolderError, OwnedSettings, Status, Trust, hookimpl
-from serfd.ownership.protocol.knowledge import Knowledge
 from serfd.sim.cluster import Cluster
 from tests.plugins.agents import agent_in
 from tests.plugins.http.http_clients import TOKENS, get

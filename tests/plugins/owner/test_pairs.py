@@ -4,7 +4,7 @@ import pytest
 
 from plugins.runner.jobs import Job
 from serfd.hooks import CommandError, OwnedSettings, Owners
-from tests.features.resources.lamps import (
+from tests.features.failover.operations.lamps import (
     RUNNING,
     STARTS,
     Bystander,

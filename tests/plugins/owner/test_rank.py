@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from serfd.features.checks.verdict import Health
+from serfd.features.services.checks.verdict import Health
 from tests.plugins.owner.resources import MAJORITY, NODES, Programs, table
 
 pytestmark = pytest.mark.slow

@@ -17,8 +17,8 @@ from plugins.runner.deploys.rollout_rules import Consequence, PartFailure, conse
 from plugins.runner.deploys.status_poll import PollVerdict, judge
 from plugins.runner.deploys.steps import DeployState, Step, event_state, step_of_event
 from plugins.runner.messages import Done, MessageGate, Refused
+from serfd.base.user_files import trimmed
 from serfd.ctl.job_secret import opened, sealed
-from serfd.user_files import trimmed
 
 BEHIND = Facts(
     differs=True, can_converge=True, is_target=True, is_informed=True, has_waited=False,

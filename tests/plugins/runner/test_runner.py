@@ -18,7 +18,7 @@ from plugins.runner.messages import AGE_MAX, IDS_MAX, LATEST_KEPT, Refused
 from plugins.runner.scheduled.schedule import Schedule
 from serfd.ctl.commands.run import request
 from serfd.hooks import ConfigError, ProcessResult, Seconds
-from serfd.subprocesses.pid_file import remember
+from serfd.system.subprocesses.pid_file import remember
 from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.http.http_clients import TOKENS, ask, get
 from tests.plugins.runner.jobs import JOB_TIME, SECRET, Runner, answers, signed

@@ -9,10 +9,10 @@ from collections import Counter
 from math import inf
 from random import Random
 
-from tests.host.stories.programs import Plan, program_ends
-from tests.host.stories.record import Setup
-from tests.host.stories.script_fleet import WAIT_TIMEOUT, ScriptFleet
-from tests.host.stories.script_runs import JUDGES
+from tests.plugin_host.stories.programs import Plan, program_ends
+from tests.plugin_host.stories.record import Setup
+from tests.plugin_host.stories.script_fleet import WAIT_TIMEOUT, ScriptFleet
+from tests.plugin_host.stories.script_runs import JUDGES
 
 STEPS = {
     "send": 12,

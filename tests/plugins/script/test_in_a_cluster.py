@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.host.triage.operating import Operator
+from tests.plugin_host.triage.operating import Operator
 
 
 @pytest.fixture

@@ -7,15 +7,15 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from serfd.events import UserEvent
-from serfd.features.overview import event_survey
 from serfd.features.rpc_commands import change_delivery
-from serfd.host.delivery.logbook import SUPERSEDED, Logbook
-from tests.host.stories.hooks import PLUGIN
-from tests.host.stories.programs import Plan, program_ends
-from tests.host.stories.record import Setup
-from tests.host.stories.script_fleet import ScriptFleet
-from tests.host.stories.script_runs import JUDGES
-from tests.host.triage.operating import session_on
+from serfd.features.status.overview import event_survey
+from serfd.plugin_host.delivery.logbook import SUPERSEDED, Logbook
+from tests.plugin_host.stories.hooks import PLUGIN
+from tests.plugin_host.stories.programs import Plan, program_ends
+from tests.plugin_host.stories.record import Setup
+from tests.plugin_host.stories.script_fleet import ScriptFleet
+from tests.plugin_host.stories.script_runs import JUDGES
+from tests.plugin_host.triage.operating import session_on
 
 pytestmark = pytest.mark.slow
 

@@ -4,10 +4,10 @@ import socket
 
 import pytest
 
-from serfd.toolkit import backends
-from serfd.toolkit.host_names import HostNames
+from serfd.features.toolkit import backends
+from serfd.features.toolkit.host_names import HostNames
+from tests.features.toolkit.resolver import Resolver, finish_lookups
 from tests.plugins.template.template_host import Running, template
-from tests.toolkit.resolver import Resolver, finish_lookups
 
 TEXT = "{% for each in services.web | backends %}{{ each.port }} {% endfor %}"
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from serfd.errors import ConfigError
-from tests.features.drain.conftest import site
+from serfd.base.errors import ConfigError
+from tests.features.services.drain.conftest import site
 from tests.plugins.agents import built
 from tests.plugins.template.template_host import ME, Running, template
 from tests.plugins.values import member

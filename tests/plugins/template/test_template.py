@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from serfd.base.errors import ConfigError
+from serfd.base.package_files import bundled_plugins
 from serfd.config.durations import Seconds
-from serfd.errors import ConfigError
 from serfd.events import Instance, Member, Status
 from serfd.hooks import RenderError, Service
-from serfd.package_files import bundled_plugins
 from tests.plugins.agents import built
 from tests.plugins.template.template_host import ME, Running, template
 from tests.plugins.values import member

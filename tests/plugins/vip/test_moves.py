@@ -3,7 +3,7 @@
 import pytest
 
 from plugins.vip import Plugin, address, kernel
-from serfd.features.checks.verdict import Health
+from serfd.features.services.checks.verdict import Health
 from tests.plugins.owner.resources import NODES, Programs, table
 
 pytestmark = pytest.mark.slow

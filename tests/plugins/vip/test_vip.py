@@ -1,4 +1,4 @@
-"""The parts of the plugin `vip`; tests/system/test_vip.py runs it in daemons."""
+"""The parts of the plugin `vip`; tests/end_to_end/test_vip.py runs it in daemons."""
 
 import re
 from functools import partial
@@ -10,9 +10,9 @@ import pytest
 from plugins.vip import kernel
 from plugins.vip.neighbours import Link
 from serfd.hooks import ConfigError
-from serfd.net.interfaces import addresses_of
-from tests.system.hosts import INTERFACE, switch
-from tests.system.processes import until
+from serfd.system.net.interfaces import addresses_of
+from tests.end_to_end.hosts import INTERFACE, switch
+from tests.end_to_end.processes import until
 
 __all__ = ["switch"]
 

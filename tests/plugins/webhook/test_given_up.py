@@ -6,8 +6,8 @@ from base64 import b64decode
 
 import pytest
 
-from serfd.errors import CommandError
-from tests.host.triage.operating import Operator
+from serfd.base.errors import CommandError
+from tests.plugin_host.triage.operating import Operator
 
 pytestmark = pytest.mark.slow
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from serfd.errors import ConfigError
+from serfd.base.errors import ConfigError
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
-from tests.host.snapshots import snapshots
-from tests.host.triage.operating import Operator
+from tests.plugin_host.snapshots import snapshots
+from tests.plugin_host.triage.operating import Operator
 from tests.plugins.webhook.webhook_host import posted, send, webhook
 
 __all__ = ["snapshots"]

@@ -11,7 +11,7 @@ from plugins.webhook.problems.changes import changes_of
 from plugins.webhook.reports import Report
 from plugins.webhook.timing import END_DELAY, LIFETIME, REPEAT_INTERVAL, RETRY_INTERVAL
 from serfd.hooks import PASSING_TIME, ConfigError, MemberProblem, NodeProblem
-from serfd.http.client import HttpReply
+from serfd.system.http.client import HttpReply
 from tests.plugins.agents import Idle, agent_in
 from tests.plugins.webhook.chat_messages import sections
 from tests.plugins.webhook.firing_alerts import Firing

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
+from serfd.base.errors import ConfigError
 from serfd.config.durations import Seconds
-from serfd.errors import ConfigError
 from serfd.events import Status
-from serfd.http import client as http_post
+from serfd.system.http import client as http_post
 from tests.certificates import DAY, Authority
 from tests.plugins.agents import built
 from tests.plugins.values import member

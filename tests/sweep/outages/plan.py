@@ -4,7 +4,7 @@ import json
 from dataclasses import dataclass, field
 from random import Random
 
-from serfd.package_files import bundled_plugins
+from serfd.base.package_files import bundled_plugins
 from tests.plugins.containers.mock_engine import SOCKET
 from tests.sweep import links
 from tests.sweep.plan import Action

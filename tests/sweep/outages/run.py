@@ -5,8 +5,8 @@ from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from serfd.logs.formats import details_of
 from serfd.sim.truth import Shares
+from serfd.system.logs.formats import details_of
 from tests.sweep.audits import Complaint
 from tests.sweep.outages.audit import BRIEF, PATIENCE, STARTUP, Audit
 from tests.sweep.outages.plan import CHAT, FEED

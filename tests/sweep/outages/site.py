@@ -9,12 +9,12 @@ from twisted.internet.defer import Deferred, execute, succeed
 
 from serfd.agent.joining import ClusterJoin
 from serfd.config.load import load
-from serfd.http.client import HttpPost, HttpReply
-from serfd.ownership.resources.supervision import FAILURES
+from serfd.features.failover.resources.supervision import FAILURES
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import STARTS, End
-from serfd.subprocesses.pid_file import boot_id
-from serfd.subprocesses.process import ProcessResult
+from serfd.system.http.client import HttpPost, HttpReply
+from serfd.system.subprocesses.pid_file import boot_id
+from serfd.system.subprocesses.process import ProcessResult
 from serfd.testing.virtual_daemon import VirtualDaemon
 from serfd.testing.virtual_machine import EPOCH, VirtualMachine, VirtualThreads
 from tests.plugins.containers.mock_engine import MockEngine

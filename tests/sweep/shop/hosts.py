@@ -9,7 +9,7 @@ from twisted.internet.error import ConnectionRefusedError as Refused
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from serfd.subprocesses.process import ProcessResult
+from serfd.system.subprocesses.process import ProcessResult
 from tests.plugins.containers.mock_engine import MockEngine
 from tests.sweep.outages.site import CONTAINER, PROGRAM_TIME, Host, SiteMachine
 from tests.sweep.shop.plan import FAILS, UNHEALTHY

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
-from serfd.package_files import bundled_plugins
+from serfd.base.package_files import bundled_plugins
 from tests.plugins.containers.mock_engine import SOCKET
 from tests.sweep import links
 from tests.sweep.plan import Action

@@ -5,8 +5,8 @@ from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from serfd.logs.formats import details_of
 from serfd.sim.truth import Shares
+from serfd.system.logs.formats import details_of
 from tests.sweep.audits import Complaint
 from tests.sweep.shop.delay_audit import DelayAudit
 from tests.sweep.shop.plan import FOR_GOOD, GOOD

@@ -4,9 +4,9 @@ import json
 from collections import defaultdict
 from datetime import UTC, datetime
 
+from serfd.base.errors import CommandError
 from serfd.ctl.job_secret import sealed
-from serfd.errors import CommandError
-from serfd.features.drain.order_messages import MaintenanceOrder
+from serfd.features.services.drain.order_messages import MaintenanceOrder
 from tests.sweep.outages.site import Site
 from tests.sweep.shop.hosts import ShopHost, ShopMachine
 from tests.sweep.shop.plan import FOR_GOOD, SECRET

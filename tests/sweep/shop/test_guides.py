@@ -9,11 +9,11 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from serfd.ctl.job_secret import sealed
+from tests.end_to_end.pages import blocks
 from tests.sweep.shop.hosts import LABELS, ShopMachine, _Connection, _report
 from tests.sweep.shop.plan import EXAMPLE, GOOD, SECRET, ShopPlan, _merge
 from tests.sweep.shop.site import Shop
 from tests.sweep.stand_ins import logging_to
-from tests.system.pages import blocks
 from tests.systemd.second_week import patched
 
 pytestmark = pytest.mark.slow

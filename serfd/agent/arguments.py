@@ -1,0 +1,430 @@
+"""`checks_arguments`: checks the arguments of a class's public methods against their annotations.
+
+A wrong value that gets past the method it was given to fails far from its cause, or on other
+members. So it is refused at the call, unless it can mean only one thing: then it is converted.
+
+The classes of the plugin API use this as a decorator. At a method's first call, each annotation is
+turned into a conversion, which returns the value in the wanted type, or raises.
+"""
+
+import inspect
+import math
+import os
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from enum import Enum
+from functools import partial, wraps
+from numbers import Number
+from types import FunctionType, NoneType, UnionType
+from typing import (
+    Any,
+    Literal,
+    NamedTuple,
+    TypeVar,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+from msgspec import Struct, structs
+
+from serfd.base.errors import ArgumentError
+from serfd.base.problems import NodeProblem
+from serfd.base.text import without_half_characters
+from serfd.config.durations import parse_duration
+from serfd.events import Member
+
+C = TypeVar("C", bound=type)
+F = TypeVar("F", bound=Callable[..., Any])
+
+_DURATIONS = frozenset({
+    "timeout", "delay", "interval", "seconds", "since", "healthy_for", "hold", "settle", "lease",
+    "allowance", "alone_after", "start_max", "stop_time", "retry_max",
+})  # fmt: skip
+"""The names of the arguments that are numbers of seconds."""
+_NEED_NO_LOOK = (str, bytes, bool, int, float, Member)
+"""The types whose values are all valid, so that an argument of exactly that type is passed on
+unconverted. A string must also be ASCII for that."""
+_NO = frozenset({"false", "no", "off", "0"})
+"""Strings that are true for Python, although their author means the opposite."""
+
+
+class _Refused(Exception):
+    """A value does not suit its type."""
+
+    def __init__(self, value: object, expected: str, place: str = "") -> None:
+        """`place` is where the value is within the argument, such as `['load']`."""
+        self.value = value
+        self.expected = expected
+        self.place = place
+
+
+_Convert = Callable[[Any], object]
+"""Returns a value as its type wants it. Raises _Refused."""
+
+
+class _Parameter(NamedTuple):
+    name: str
+    usual: object
+    """For the fast path, the parameter's first type that is in `_NEED_NO_LOOK`; None if it has
+    none, or is a duration."""
+    convert: _Convert
+    default: object
+
+
+def checks_arguments(kind: C) -> C:
+    """Let a class's public methods, also inherited ones, raise ArgumentError for wrong types."""
+    members = {
+        name: attribute for base in reversed(kind.__mro__) for name, attribute in vars(base).items()
+    }
+    for name, method in members.items():
+        is_public = isinstance(method, FunctionType) and not name.startswith("_")
+        if is_public and not is_checked(method) and _has_parameters(method):
+            setattr(kind, name, checked(method))
+    return kind
+
+
+def is_checked(method: object) -> bool:
+    """Whether a method checks its arguments."""
+    return hasattr(method, "checks_arguments")
+
+
+def checked(method: F) -> F:
+    """Return a method or `__init__` that checks its arguments, by annotations read at first use."""
+    is_constructor = method.__name__ == "__init__"
+    title = method.__qualname__.split(".")[-2] if is_constructor else method.__name__
+    positional: list[_Parameter] = []
+    named: dict[str, _Parameter] = {}
+
+    def converted(parameter: _Parameter, value: object) -> object:
+        if value is parameter.default:
+            return value
+        try:
+            return parameter.convert(value)
+        except _Refused as refused:
+            if value is None and not parameter.default:  # `None` for "" or (): nothing is given
+                return parameter.default
+            raise ArgumentError(
+                f"{title}(): {parameter.name}{refused.place} is "
+                f"{_described(refused.value)}, expected {refused.expected}"
+            ) from None
+
+    @wraps(method)
+    def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
+        nonlocal positional, named
+        # The annotations are read at the first call, and not at import.
+        if not named:
+            positional, named = _parameters(method)
+        index = 0
+        for parameter in positional[: len(args)]:
+            given = args[index]
+            if type(given) is not parameter.usual or (type(given) is str and not given.isascii()):
+                args = (*args[:index], converted(parameter, given), *args[index + 1 :])
+            index += 1  # noqa: SIM113 - enumerate takes longer
+        for name, given in kwargs.items():
+            if name in named and (type(given) is not named[name].usual or type(given) is str):
+                kwargs[name] = converted(named[name], given)
+        return method(self, *args, **kwargs)
+
+    call.__dict__["checks_arguments"] = True
+    return cast(F, call)
+
+
+def _has_parameters(method: Any) -> bool:
+    code = inspect.unwrap(method).__code__
+    return bool(code.co_argcount + code.co_kwonlyargcount > 1)
+
+
+def _described(value: object) -> str:
+    """Show a number or a word, and otherwise only the type: a longer value may be a secret."""
+    if value is None or isinstance(value, Number) or (isinstance(value, str) and len(value) < 10):
+        return repr(value)
+    if inspect.iscoroutine(value):
+        return "the result of calling an async function"
+    if inspect.iscoroutinefunction(value):
+        return "an async function"
+    return f"of type {type(value).__name__}"
+
+
+# From annotations to conversions.
+
+
+class _Unimported:
+    """Stands for a class that an annotation names, but that its module has not imported."""
+
+    def __class_getitem__(cls, _: object) -> type:
+        return cls
+
+
+def _hints(method: Any) -> dict[str, Any]:
+    """Return a method's type hints, with an `_Unimported` for each name that is not defined."""
+    unimported: dict[str, type] = {}
+    while True:
+        try:
+            return get_type_hints(method, localns=unimported)
+        except NameError as error:
+            unimported[str(error.name)] = type(str(error.name), (_Unimported,), {})
+
+
+def _parameters(method: Any) -> tuple[list[_Parameter], dict[str, _Parameter]]:
+    """Return the parameters that can be given by position, and all parameters by name."""
+    hints = _hints(method)
+    positional = []
+    named = {}
+    for parameter in list(inspect.signature(method).parameters.values())[1:]:
+        if parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+            hint = hints.get(parameter.name, Any)
+            is_duration = parameter.name in _DURATIONS
+            plain = (option for option in (hint, *get_args(hint)) if option in _NEED_NO_LOOK)
+            is_single = get_origin(hint) in (None, Union, UnionType)
+            usual = next(plain, None) if is_single and not is_duration else None  # NaN is a float
+            convert = _conversion(hint, is_duration=is_duration)
+            named[parameter.name] = _Parameter(parameter.name, usual, convert, parameter.default)
+            if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
+                positional.append(named[parameter.name])
+    return positional, named
+
+
+def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
+    """Return the conversion for a type hint."""
+    origin = get_origin(hint) or hint
+    parts = get_args(hint)
+    if origin in (Union, UnionType):
+        options = [
+            _conversion(part, is_duration=is_duration) for part in parts if part is not NoneType
+        ]
+        if [get_origin(part) for part in parts] == [Mapping, Iterable]:  # pairs may repeat a key
+            return lambda value: options[0 if isinstance(value, Mapping) else 1](value)
+        return partial(_any_of, options, parts)
+    if origin is Literal:
+        return partial(_choice, parts)
+    if origin is Callable:
+        return _plain_function if parts and parts[1] in (None, NoneType) else _function
+    if origin is Mapping:
+        return partial(_mapping, *map(_conversion, parts))
+    if origin in (Sequence, Collection, Iterable):
+        return partial(_sequence, parts[0], _conversion(parts[0]))
+    if origin is tuple and ... in parts:
+        return partial(_items, _conversion(parts[0]))
+    if hint == tuple[str, str]:
+        return _pair
+    if hint is float and is_duration:
+        return _duration
+    if hint in _SIMPLE:
+        return _SIMPLE[hint]
+    if not isinstance(origin, type) or origin in (Any, object):
+        return _provider if hasattr(origin, "providedBy") else _unchanged
+    if origin.__name__ == "PluginAgent":
+        return _agent
+    return partial(_member if issubclass(origin, Enum) else _instance, origin)
+
+
+# The conversions.
+
+
+def _unchanged(value: object) -> object:
+    return value
+
+
+def _text(value: object) -> str:
+    if isinstance(value, str):
+        return without_half_characters(value)  # which no message or file could hold
+    if isinstance(value, os.PathLike):
+        return os.fsdecode(value)
+    if isinstance(value, bytes | bytearray):
+        return value.decode("utf-8", "surrogateescape")
+    if isinstance(value, Enum):
+        text = getattr(value, "text", None)
+        if isinstance(text, str):
+            return text
+    raise _Refused(value, "a string")
+
+
+def _bytes(value: object) -> bytes:
+    if value is None:
+        return b""
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, str):
+        with suppress(UnicodeError):
+            return value.encode("utf-8", "surrogateescape")
+    raise _Refused(value, "bytes or a string of valid Unicode")
+
+
+def _flag(value: object) -> bool:
+    if isinstance(value, str) and value.lower() in _NO:
+        raise _Refused(value, "True or False")
+    return bool(value)
+
+
+def _number(value: Any) -> float:
+    if isinstance(value, int | float):
+        return value
+    try:
+        return float(value)
+    except (TypeError, ValueError):
+        raise _Refused(value, "a number") from None
+
+
+def _whole_number(value: object) -> float:
+    with suppress(_Refused):
+        number = _number(value)
+        if number == math.inf:  # as a limit
+            return number
+        if number % 1 == 0:
+            return int(number)
+    raise _Refused(value, "a whole number")
+
+
+def _duration(value: object) -> float:
+    try:
+        seconds = _number(value)
+    except _Refused:
+        if isinstance(value, str):
+            with suppress(ValueError):
+                return parse_duration(value)
+        raise _Refused(value, "seconds, or a duration like '500ms' or '5m'") from None
+    if math.isnan(seconds):
+        raise _Refused(_Duration(seconds), "a number of seconds")
+    return seconds
+
+
+class _Duration(float):
+    """A number of seconds that an error shows with its unit."""
+
+    def __repr__(self) -> str:
+        return f"{self:g} s"
+
+
+def _function(value: object) -> object:
+    if not callable(value):
+        raise _Refused(value, "a function")
+    return value
+
+
+def _plain_function(value: object) -> object:
+    if inspect.iscoroutinefunction(value):
+        raise _Refused(value, "a plain function, because nothing awaits its result")
+    return _function(value)
+
+
+def _provider(value: object) -> object:
+    """Accept a protocol factory, the only Zope interface that any argument is annotated with."""
+    if isinstance(value, type) or not hasattr(value, "buildProtocol"):
+        raise _Refused(value, "a protocol factory")
+    return value
+
+
+def _agent(value: object) -> object:
+    """Accept a plugin's agent, or an object that the plugin has put in front of it."""
+    if not (hasattr(value, "reactor") and hasattr(value, "later")):
+        raise _Refused(value, "the plugin's agent")
+    return value
+
+
+def _choice(choices: tuple[object, ...], value: object) -> object:
+    if value not in choices:
+        raise _Refused(value, f"one of {', '.join(map(repr, choices))}")
+    return choices[choices.index(value)]
+
+
+def _member(kind: type[Enum], value: object) -> object:
+    """Return the member of an enum that equals `value`; serfd's enums also equal their text."""
+    for member in kind:
+        if member == value:
+            return member
+    texts = (repr(getattr(member, "text", member.name)) for member in kind)
+    raise _Refused(value, f"one of {', '.join(texts)}")
+
+
+def _instance(kind: type, value: object) -> object:
+    """Accept an instance of a class, or an object that has all of its fields."""
+    if issubclass(kind, _Unimported):
+        if any(base.__name__ == kind.__name__ for base in type(value).__mro__):
+            return value
+    elif getattr(kind, "_is_protocol", False) or isinstance(value, kind):
+        return value
+    fields = getattr(kind, "__struct_fields__", None) or getattr(kind, "_fields", ())
+    if not fields or not all(hasattr(value, field) for field in fields):
+        raise _Refused(value, f"an instance of {kind.__name__}")
+    return value
+
+
+def _problem(value: Any) -> object:
+    """Convert a `NodeProblem` field by field: plugins fill it in, and `serfctl status` shows it."""
+    if not isinstance(value, NodeProblem):
+        return _instance(NodeProblem, value)
+    fields = {
+        name: _at(f".{name}", convert, getattr(value, name)) for name, convert in _PROBLEM.items()
+    }
+    problem = structs.replace(value, **fields)
+    return value if problem == value else problem
+
+
+def _sequence(kind: object, convert: _Convert, value: object) -> object:
+    if isinstance(value, list | tuple) and kind is Member and set(map(type, value)) <= {kind}:
+        return value  # the quick way for thousands of members
+    items = _items(convert, value)
+    return list(items) if isinstance(value, list) else items
+
+
+def _items(convert: _Convert, value: object) -> tuple[object, ...]:
+    """Convert each item of an iterable. One string stands for a list of one, not its characters."""
+    if isinstance(value, str):
+        return (convert(value),) if value else ()
+    if isinstance(value, bytes) or not isinstance(value, Iterable):
+        raise _Refused(value, "a list")
+    return tuple(_at(f"[{index}]", convert, item) for index, item in enumerate(value))
+
+
+def _pair(value: object) -> object:
+    if not isinstance(value, tuple | list) or len(value) != 2:
+        raise _Refused(value, "a pair of strings")
+    return _items(_text, value)
+
+
+def _mapping(convert_key: _Convert, convert: _Convert, value: Any) -> object:
+    # A plugin's `Settings` object may stand in for a table of any values; the method checks it.
+    if convert is _unchanged and isinstance(value, Struct):
+        return value
+    try:
+        given = dict(value)
+    except (TypeError, ValueError):
+        raise _Refused(value, "a dict") from None
+    return {
+        _at("'s key", convert_key, key): _at(f"[{key!r}]", convert, item)
+        for key, item in given.items()
+    }
+
+
+def _any_of(options: Sequence[_Convert], kinds: tuple[object, ...], value: object) -> object:
+    """Convert a value for a union of `kinds`, with the first of the `options` that accepts it."""
+    if type(value) in (NoneType, str, bytes) and type(value) in kinds:
+        return value
+    refusals = []
+    for convert in options:
+        try:
+            return convert(value)
+        except _Refused as refused:
+            refusals.append(refused)
+    expected = " or ".join(dict.fromkeys(refusal.expected for refusal in refusals))
+    # A refusal with a `place` has accepted the outer type and names the wrong part, so it is best.
+    raise next((refusal for refusal in refusals if refusal.place), _Refused(value, expected))
+
+
+def _at(place: str, convert: _Convert, value: object) -> object:
+    """Convert a part of a value; a refusal names that part."""
+    try:
+        return convert(value)
+    except _Refused as refused:
+        refused.place = place + refused.place
+        raise
+
+
+_SIMPLE: Mapping[object, _Convert] = {
+    str: _text, bytes: _bytes, bool: _flag, int: _whole_number, float: _number,
+    NodeProblem: _problem,
+}  # fmt: skip
+_PROBLEM = {name: _conversion(hint) for name, hint in NodeProblem.__annotations__.items()}

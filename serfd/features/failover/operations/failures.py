@@ -1,0 +1,176 @@
+"""`Failures`: keeps a warning listed from a resource's failure until it works on some member.
+
+A holder finds out that its resource fails only after a while, and forgets that when it lets go or
+a reload replaces the resource. Without this class, a resource that fails on each candidate in turn
+would never be a warning for long enough to raise an alert (docs/spec/leases.md §11).
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from serfd.agent.cluster_view import ClusterView
+from serfd.agent.view.watches import Watch
+from serfd.base.problems import NodeProblem, ProblemSlot
+from serfd.events import Status
+from serfd.features.failover.operations.downtime import KEEPERS_MAX
+from serfd.features.failover.operations.questions import Ask, Survey
+from serfd.features.failover.operations.reports import FAILS, Report
+from serfd.system.net.timer import Timer
+
+if TYPE_CHECKING:  # a plugin's own process runs no node
+    from serfd.agent.agent import Agent
+
+INTERVAL = 10.0
+"""Seconds between two questions to the voters about a resource that has failed here."""
+FAILOVER_INTERVAL = 1.0
+"""Replaces `INTERVAL` while the next holder may yet succeed, so that a prompt failover raises no
+alert."""
+
+
+class _Failure:
+    def __init__(
+        self, agent: "Agent", report: Report, fault: NodeProblem, ask: Callable[[], object]
+    ) -> None:
+        self.report = report
+        """This node's latest report about the resource."""
+        self.fault = fault
+        """What this node has last found wrong while it held the resource."""
+        self.has_failed_elsewhere = False
+        self.may_be_outdated = False
+        """Whether this process was suspended, and has not asked about the resource since."""
+        self.timer = Timer(agent.reactor, ask)
+        self.problem = ProblemSlot(agent.report_problem)
+
+    @property
+    def informants(self) -> set[str]:
+        """The members that can tell whether the resource works: its holder, and some voters."""
+        return {self.report.holder, *self.report.voters[:KEEPERS_MAX]}
+
+    def show(self) -> None:
+        """List the warning, in the holder's words for as long as those are true."""
+        if self.may_be_outdated and self.report.fault is None:
+            self.problem.set(None)
+            return
+        # Without `may_pass`, the alert is due at once: a failover has been tried, and has not
+        # helped.
+        problem = replace(self.fault, may_pass=not self.has_failed_elsewhere)
+        # This node has let go, or has started the resource again and does not know yet if it works.
+        if self.report.fault is None:
+            cause = (
+                f"{problem.subject} failed here, and has worked on no member since. "
+                f"Last warning: {problem.cause}"
+            )
+            remedy = "fix the cause, which the log shows; serfctl owner shows who holds it now"
+            problem = replace(problem, cause=cause, remedy=remedy)
+        self.problem.set(problem)
+
+
+class Failures:
+    """Lists the resources that have failed on this node; asks nobody while there are none."""
+
+    def __init__(
+        self,
+        agent: "Agent",
+        survey: Callable[[Iterable[str], Ask], Awaitable[Survey]],
+        ended: Callable[[str, str], None],
+    ) -> None:
+        """`survey` asks living members. `ended` gets the plugin and name when a warning ends."""
+        self._agent = agent
+        self._survey = survey
+        self._ended = ended
+        self._by_resource: dict[tuple[str, str], _Failure] = {}
+        self._living: Watch | None = None
+        """The living members; None while no resource has failed."""
+        self._is_stopped = False
+
+    def has_failed(self, report: Report) -> bool:
+        """Whether the resource of this node's report has failed here, and has not worked since."""
+        return (report.plugin, report.name) in self._by_resource
+
+    def changed(self, report: Report) -> None:
+        """Take a new report of one of this node's leases."""
+        key = report.plugin, report.name
+        failure = self._by_resource.get(key)
+        if failure is None:
+            if report.fault is None:
+                return
+            failure = self._by_resource[key] = _Failure(
+                self._agent, report, report.fault, lambda: Deferred.fromCoroutine(self._ask(key))
+            )
+            self._watch_living()
+        # It works here again, or all candidates are in maintenance, so that it need not run.
+        if report.fault is None and (report.is_working or report.is_taken_out):
+            self.end(*key)
+            return
+        failure.report, failure.fault = report, report.fault or failure.fault
+        failure.show()
+        self._plan_question(failure, FAILOVER_INTERVAL)
+
+    def end(self, plugin: str, name: str) -> None:
+        """End the warning about a resource, if there is one."""
+        failure = self._by_resource.pop((plugin, name), None)
+        if failure is not None:
+            failure.timer.cancel()
+            failure.problem.set(None)
+            self._ended(plugin, name)
+        if self._living is not None and not self._by_resource:
+            self._living.close()
+            self._living = None
+
+    def stop(self) -> None:
+        """Ask no more."""
+        self._is_stopped = True
+        for failure in self._by_resource.values():
+            failure.timer.cancel()
+
+    def _watch_living(self) -> None:
+        if self._living is None:
+            self._living = ClusterView(self._agent).watch(
+                lambda member: member.status is Status.ALIVE, self._ask_returned, trusted=False
+            )
+            self._living.changes()  # the first call returns all members
+
+    def _ask_returned(self, living: Watch) -> None:
+        """Ask at once when a partition ends, before a reporter posts an outdated warning."""
+        returned = {name for name, (before, _) in living.changes().items() if before is None}
+        for failure in self._by_resource.values():
+            if returned & failure.informants:
+                self._plan_question(failure, 0.0)
+
+    def _plan_question(self, failure: _Failure, delay: float) -> None:
+        if not self._is_stopped:
+            failure.timer.set_within(delay)
+
+    async def _ask(self, key: tuple[str, str]) -> None:
+        """Ask the holder and voters; end the warning if the resource works, or else ask again."""
+        failure = self._by_resource[key]
+        own = failure.report
+        # The resource may have worked elsewhere during a suspension, and so have ended its alert.
+        is_catching_up = self._agent.outages.situation().is_catching_up
+        if is_catching_up:
+            failure.may_be_outdated = True
+            failure.show()
+        others = sorted(failure.informants - {self._agent.name})
+        found = await self._survey(others, Ask(*key))
+        if self._by_resource.get(key) is not failure:  # it has ended during the question
+            return
+        reports = [
+            report
+            for leases in found.reports.values()
+            for report in leases
+            if report.key == own.key
+        ]
+        is_failing_here = failure.report.fault is not None
+        works_elsewhere = any(report.is_working for report in reports)
+        if works_elsewhere and not is_failing_here:
+            self.end(*key)
+            return
+        failure.has_failed_elsewhere |= any(report.condition == FAILS for report in reports)
+        failure.may_be_outdated = is_catching_up
+        failure.show()
+        # Ask often only while a failover may be about to end the warning.
+        is_decided = (is_failing_here or failure.has_failed_elsewhere) and not is_catching_up
+        self._plan_question(failure, INTERVAL if is_decided else FAILOVER_INTERVAL)

@@ -1,0 +1,71 @@
+"""`ResourceQuestions`: asks other daemons for their reports about resources, and answers them.
+
+The same question also carries a move to the member that is asked, and news of a failed start.
+docs/spec/leases.md has the messages. A daemon without resources never loads this module; its core
+sends an empty answer.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta, Struct
+
+from serfd.agent.asking import NoAnswer
+from serfd.agent.surveys import Asker, LongTopic
+from serfd.features.failover.operations.reports import Report
+
+
+class Ask(Struct, frozen=True, array_like=True):
+    """A question for the reports about one resource; without a name, about all."""
+
+    plugin: str = ""
+    name: str = ""
+    chosen_for: Annotated[float, Meta(ge=0, le=60)] = 0.0
+    """For so many seconds, the member is to try and get the resource."""
+    serial: int = 0
+    """The same for all parts of one answer."""
+    offset: Annotated[int, Meta(ge=0)] = 0
+    move: int = 0
+    """The same for all questions of one move."""
+    outage_in: Annotated[float, Meta(ge=0)] | None = None
+    """If the asker has failed to start the resource: the seconds until that is an outage."""
+
+
+class Survey(NamedTuple):
+    """The answers of several members."""
+
+    reports: dict[str, Sequence[Report]]
+    silent: list[str]
+    older: list[str]
+    """The members that run Serf."""
+
+
+class ResourceQuestions:
+    """Asks and answers the question, and sorts the asked members by how they have answered."""
+
+    def __init__(self, agent: Asker, reply: Callable[[Ask], list[Report]]) -> None:
+        """`reply` returns the reports of this node."""
+        self._topic = LongTopic(agent, "/resources", Ask, list[Report], lambda _, ask: reply(ask))
+
+    async def survey(self, members: Iterable[str], ask: Ask) -> Survey:
+        """Ask members for their reports."""
+        return self._sorted(await self._topic.survey(members, ask))
+
+    async def reach(self, member: str) -> Survey:
+        """Ask one member for all its reports, with more patience than a survey has."""
+        return self._sorted({member: await self._topic.ask(member, Ask(), insist=True)})
+
+    @staticmethod
+    def _sorted(answers: Mapping[str, list[Report] | NoAnswer]) -> Survey:
+        result = Survey({}, [], [])
+        for member, answer in answers.items():
+            match answer:
+                case NoAnswer.SILENT:
+                    result.silent.append(member)
+                case NoAnswer.TOO_OLD:
+                    result.older.append(member)
+                case NoAnswer.ABSENT:  # its serfd runs, but has no resources
+                    result.reports[member] = ()
+                case reports:
+                    result.reports[member] = reports
+        return result

@@ -1,0 +1,325 @@
+"""`Scores`: a program says which candidate should start a resource that has no holder.
+
+The program is the setting `rank`. The member that wins the resource's lease starts nothing yet. It
+has the candidates run the program, and offers the lease to the best one: it invites that candidate
+to ask for a handover, as after an operator's move. Only the lease proves that the last holder has
+stopped, so only its winner can ask for scores that the last holder no longer changes. See
+docs/spec/leases.md.
+
+Say the program prints how far a replica has got, and the primary n1 fails. n2 wins the lease, but
+n3 has the higher score, so n2 passes the lease to n3. By the order alone, n2 would start, and the
+writes that only n3 has received would be lost.
+"""
+
+import re
+from collections.abc import Callable, Mapping
+from decimal import Decimal
+from functools import partial
+from typing import Annotated, Any
+
+from msgspec import Meta, Struct
+from twisted.internet.defer import CancelledError, Deferred
+
+from serfd.agent.asking import Encoding, NoAnswer, Topic
+from serfd.events import HEALTH_TAG, UNFIT, Status
+from serfd.features.failover.holding.commands import HolderError, command_output
+from serfd.features.failover.leases.lease import Lease
+from serfd.plugin_host.api.plugin_agent import PluginAgent
+from serfd.protocol.wire.ballots import Role
+from serfd.system.net.timer import Timer
+from serfd.system.net.wakeup import Wakeup
+from serfd.system.subprocesses.command import Command
+
+ASK_INTERVAL = 0.2
+"""Seconds after which a question is sent again."""
+ANSWER_TIME = 1.0
+"""Seconds for which one question waits for a candidate's program; then the winner asks anew."""
+OFFER = 2.0
+"""Seconds for which the winner of the lease waits for a better candidate to take it."""
+OFFER_MARGIN = 0.5
+"""That candidate stops asking for the lease so many seconds before the winner stops waiting."""
+SCORE_MAX = 64
+"""Characters of the number that a `rank` program prints."""
+
+_NUMBER = re.compile(rb"[-+]?[0-9]+(\.[0-9]+)?")
+
+
+class _Ask(Struct, array_like=True):
+    """A question; its answer is the score as the program printed it, or empty if there is none."""
+
+    comparison: int
+    """Random; a candidate runs the program once for each."""
+    offered_for: Annotated[float, Meta(ge=0, le=OFFER)] = 0.0
+    """The candidate is to ask for the lease, for so many seconds."""
+
+
+class _Run(Struct):
+    """The program on this node, for one comparison."""
+
+    comparison: int
+    answer: bytes | NoAnswer = NoAnswer.SILENT
+    """Silent while the program runs."""
+    task: "Deferred[None] | None" = None
+
+
+class _Comparison(Struct):
+    """What this node knows since it has won the lease."""
+
+    number: int
+    until: float
+    """The end of the wait for scores, and then of the wait for the first of `offers_due`."""
+    scores: dict[str, Decimal | None] = {}
+    questions: "dict[str, Deferred[bytes | NoAnswer]]" = {}
+    """By candidate, those whose answer is awaited."""
+    offers_due: list[str] | None = None
+    """Those still to get an offer, best one first; None while the scores are collected."""
+
+
+class Scores:
+    """Compares the candidates when this node wins the lease, and answers when another wins it."""
+
+    def __init__(
+        self,
+        agent: PluginAgent,
+        name: str,
+        lease: Lease,
+        *,
+        program: Command,
+        timeout: float,
+        tags: Mapping[str, str],
+        decided: Callable[[], None],
+    ) -> None:
+        """`decided` is called when `is_comparing` ends because this node is to start."""
+        self._agent = agent
+        self._name = name
+        self._lease = lease
+        self._program = program
+        self._timeout = timeout
+        self._tags = tags
+        self._decided = decided
+        self._comparison: _Comparison | None = None
+        self._was_held = False
+        self._timer = Timer.in_plugin(agent, self._go_on)
+        self._runs: dict[str, _Run] = {}
+        """By the voter that has asked, the last one."""
+        self._ends_of_runs = Wakeup(agent.reactor)
+        self._topic = Topic(name, _Ask, Encoding[bytes](bytes, bytes))
+        self._end_answers = agent.answer(self._topic, self._reply)
+
+    @property
+    def is_comparing(self) -> bool:
+        """Whether this node holds the lease, but does not know yet that it should start."""
+        return self._comparison is not None
+
+    def lease_changed(self, *, was_comparing: bool) -> None:
+        """Begin a comparison if this node has won the lease, unless by a move or in a reload.
+
+        A reload is no exception if it has interrupted a comparison.
+        """
+        lease = self._lease
+        if self._was_held and lease.is_held:  # a confirmation, as before a repeated start
+            return
+        self._was_held = lease.is_held
+        self._end_comparison()
+        # In a reload, the replaced lease has kept the resource from all other members.
+        is_kept = lease.view.is_reserved and not (lease.last_holder or was_comparing)
+        if lease.is_held and not (lease.is_chosen or is_kept):
+            until = self._agent.reactor.seconds() + self._timeout
+            self._comparison = _Comparison(self._agent.random.getrandbits(48), until)
+            self._timer.set(0.0)
+
+    def close(self) -> None:
+        """Answer no more, and end the programs."""
+        self._end_answers()
+        self._end_questions()
+        for member in list(self._runs):
+            self._forget(member)
+
+    # The winner of the lease.
+
+    def _end_comparison(self) -> None:
+        self._timer.cancel()
+        self._end_questions()
+        self._comparison = None
+
+    def _end_questions(self) -> None:
+        """Stop repeating the questions, which would restart a program in the next comparison."""
+        while self._comparison is not None and self._comparison.questions:
+            _cancel(self._comparison.questions.popitem()[1])
+
+    def _go_on(self) -> None:
+        """Advance the comparison: ask for scores, offer the lease to a better member, or decide."""
+        comparison = self._comparison
+        now = self._agent.reactor.seconds()
+        if comparison is None:
+            return
+        # An offer that reaches `until` was not taken, since losing the lease ends the comparison.
+        if comparison.offers_due is None and (
+            now >= comparison.until or self._has_all_scores(comparison)
+        ):
+            comparison.offers_due = self._better_candidates(comparison)
+            comparison.until = now + OFFER
+        elif comparison.offers_due and now >= comparison.until:
+            late = comparison.offers_due.pop(0)
+            comparison.until = now + OFFER
+            self._agent.logger.warning("%s: %s has not taken over", self._name, late)
+        # An operator may have moved the resource here meanwhile, whatever the scores say.
+        if comparison.offers_due == [] or self._lease.is_chosen:
+            self._end_comparison()
+            self._decided()
+            return
+        self._timer.set_at(comparison.until)
+        self._timer.set_within(ASK_INTERVAL)
+        if comparison.offers_due is None:
+            for member in self._unanswered(comparison):
+                if member not in comparison.questions:
+                    self._ask_for_score(comparison, member)
+            return
+        offered_for = min(comparison.until - now, OFFER) - OFFER_MARGIN
+        if offered_for > 0:
+            # Each offer is sent once, because it says for how long it stands. Its answer is of no
+            # use: a candidate accepts by asking for the lease.
+            offer = _Ask(comparison.number, offered_for)
+            _ = self._ask(comparison.offers_due[0], offer, timeout=ASK_INTERVAL)
+
+    def _candidates(self) -> list[str]:
+        """Return the fit candidates, or all if none of those would take the resource."""
+        view = self._lease.view
+        heard = self._lease.heard
+        fit = [name for name in view.order if name not in view.unfit]
+        # One that has not been heard, such as this node, counts as willing.
+        is_any_willing = any(
+            name not in heard or heard[name].vote.role is not Role.VOTER for name in fit
+        )
+        return [*(fit if is_any_willing else view.order), *self._non_voters()]
+
+    def _non_voters(self) -> list[str]:
+        """Return the fit candidates that do not vote, if an offer can make a voter of them."""
+        if self._lease.terms.quorum > 1:
+            return []
+        return [
+            member.name
+            for member in self._agent.members(status=Status.ALIVE, tags=self._tags)
+            if member.name not in self._lease.view.voters
+            and member.tags.get(HEALTH_TAG) != "maint"
+            and UNFIT + self._name not in member.tags
+        ]
+
+    def _unanswered(self, comparison: _Comparison) -> list[str]:
+        return [name for name in self._candidates() if name not in comparison.scores]
+
+    def _has_all_scores(self, comparison: _Comparison) -> bool:
+        # n1 has died, and its lease expires before membership knows, so it is still a candidate.
+        # Its score is not waited for unless it still votes.
+        lease = self._lease
+        gone = "" if lease.last_holder in lease.uptimes else lease.last_holder
+        return all(name == gone for name in self._unanswered(comparison))
+
+    def _better_candidates(self, comparison: _Comparison) -> list[str]:
+        """Log the scores, and return the candidates whose score is higher than this node's."""
+        found = {name: comparison.scores.get(name) for name in self._candidates()}
+        shown = (
+            f"{name} {'none' if score is None else score}" for name, score in sorted(found.items())
+        )
+        text = f"{self._name}: scores: {', '.join(shown)}"
+        self._agent.logger.info("%s", text)
+        self._agent.record("owner", text)
+        scores = {name: score for name, score in found.items() if score is not None}
+        # If this node has no score, any score is better. With equal scores it keeps the resource.
+        own = scores.get(self._agent.name, Decimal("-Infinity"))
+        better = [name for name, score in scores.items() if score > own]
+        return sorted(better, key=scores.__getitem__, reverse=True)
+
+    def _ask(self, member: str, ask: _Ask, *, timeout: float) -> "Deferred[bytes | NoAnswer]":
+        return self._agent.ask(member, self._topic, ask, timeout=timeout, interval=ASK_INTERVAL)
+
+    def _ask_for_score(self, comparison: _Comparison, member: str) -> None:
+        # This `allowance` is the extra time for a slow link, not the lease's setting.
+        timeout = ANSWER_TIME + self._agent._agent.allowance((member,))
+        asked = self._ask(member, _Ask(comparison.number), timeout=timeout)
+        comparison.questions[member] = asked
+        _ = asked.addCallback(partial(self._answered, comparison, member))
+
+    def _answered(self, comparison: _Comparison, member: str, answer: bytes | NoAnswer) -> None:
+        """Record a candidate's score. It has none if it runs Serf, or has no program."""
+        del comparison.questions[member]
+        # The program still runs, a packet was lost, or the member's plugin has yet to start.
+        # Without an entry, `_go_on` asks again.
+        if answer is NoAnswer.SILENT or (
+            answer is NoAnswer.ABSENT and self._is_starting_up(member)
+        ):
+            return
+        if isinstance(answer, bytes) and _is_score(answer):
+            comparison.scores[member] = Decimal(answer.decode())
+        else:
+            comparison.scores[member] = None
+        if comparison.offers_due is None and self._has_all_scores(comparison):
+            self._timer.set(0.0)
+
+    def _is_starting_up(self, member: str) -> bool:
+        """Whether a candidate's daemon votes already, but its plugin has yet to start."""
+        heard = self._lease.heard.get(member)
+        is_other = member not in (self._agent.name, self._lease.last_holder)
+        is_voter = member in self._lease.view.voters
+        return is_other and is_voter and (heard is None or heard.vote.role is Role.STRANGER)
+
+    # Each candidate.
+
+    async def _reply(self, winner: str, ask: _Ask) -> bytes | NoAnswer:
+        """Answer the lease's winner with this node's score, or accept its offer of the lease."""
+        view = self._lease.view
+        run = self._runs.get(winner)
+        is_voter = self._agent.name in view.voters
+        candidates = view.order if is_voter else self._non_voters()
+        if self._agent.name not in candidates or winner not in view.voters:
+            return NoAnswer.ABSENT
+        # This node, n1, has given up starting the resource, and n2 has given up after it. Now n3
+        # has won the lease. If n1 answered with a higher score, it would get the resource back, and
+        # n3 would never have its turn.
+        if self._lease.is_passed_on and winner != self._agent.name:
+            return NoAnswer.ABSENT
+        if run is None or run.comparison != ask.comparison:
+            if ask.offered_for:  # an offer counts only in a comparison that this node has run for
+                return NoAnswer.SILENT
+            # Keep one run for each voter: end the winner's last run, and those of former voters.
+            for member in list(self._runs):
+                if member == winner or member not in view.voters:
+                    self._forget(member)
+            run = self._runs[winner] = _Run(ask.comparison)
+            run.task = self._agent.as_task(self._run(run))
+        elif ask.offered_for and (self._lease.holder == winner or not is_voter):
+            # Accept the offer, by asking the winner for the lease as the target of a move does.
+            # Only voters know the holder.
+            self._lease.choose(ask.offered_for)
+            return NoAnswer.SILENT
+        # If the program takes longer, the answer is `SILENT`, and the winner asks again.
+        patience = min(ANSWER_TIME, self._agent.hook_timeout / 2)
+        await self._ends_of_runs.until(lambda: run.answer is not NoAnswer.SILENT, patience)
+        return run.answer
+
+    def _forget(self, member: str) -> None:
+        if (task := self._runs.pop(member).task) is not None:
+            _cancel(task)
+
+    async def _run(self, run: _Run) -> None:
+        try:
+            output = await command_output(self._agent, self._name, self._program, self._timeout)
+            score = output.strip()
+            if not _is_score(score):
+                shown = score[:SCORE_MAX].decode(errors="replace")
+                raise HolderError(f"it has printed {shown!r}, expected a number")
+        except HolderError as error:
+            self._agent.logger.error("%s: rank has failed: %s", self._name, error)
+            self._agent.failed(f"{self._name}: rank has failed: {error}")
+            run.answer = NoAnswer.ABSENT
+        else:
+            run.answer = score
+        self._ends_of_runs.wake()
+
+
+def _cancel(work: "Deferred[Any]") -> None:
+    work.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+
+
+def _is_score(text: bytes) -> bool:
+    return len(text) <= SCORE_MAX and _NUMBER.fullmatch(text) is not None

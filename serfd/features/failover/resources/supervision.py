@@ -1,0 +1,267 @@
+"""`Supervision`: notices when a resource dies on its holder, and starts it again.
+
+While this node holds the resource, it is tested at intervals. `OwnedResource.watch` sets this up.
+"""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Protocol, TypeAlias
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from serfd.base.limits import Backoff
+from serfd.base.problems import NodeProblem
+from serfd.features.failover.holding.commands import HolderError, run_command
+from serfd.features.failover.holding.holder import RETRY_MAX, Holder
+from serfd.features.failover.leases.lease_problems import subject_of
+from serfd.features.failover.operations.reports import FAILS, UNTESTED, WORKS
+from serfd.features.failover.protocol.holder_state import RETRY_MIN
+from serfd.features.failover.resources.unit_watch import UnitState
+from serfd.plugin_host.api.plugin_agent import PluginAgent
+from serfd.system.net.timer import Timer
+from serfd.system.subprocesses.command import Command
+
+INTERVAL = 10.0
+"""Seconds between two tests of a resource that is held."""
+FAILURES = 3
+"""How many times in a row `check` must fail before the resource is started again."""
+
+Step: TypeAlias = Callable[[], Awaitable[object]]
+
+_PAUSES = Backoff(first=RETRY_MIN, longest=RETRY_MAX)
+_UNIT_FAULTS = {
+    UnitState.CANNOT_START: "cannot start",
+    UnitState.LONG_ATTEMPT: "cannot start",
+    UnitState.CRASHING: "keeps crashing",
+    UnitState.GIVEN_UP: "has failed",
+    UnitState.FAILED: "has failed",
+}
+_FAILED_STARTS = (UnitState.CANNOT_START, UnitState.CRASHING, UnitState.GIVEN_UP)
+"""The states in which a unit counts for `give_up_after`. `systemctl stop` can leave one FAILED."""
+
+
+class Unit(Protocol):
+    """A resource's systemd unit."""
+
+    @property
+    def name(self) -> str:
+        """What warnings call the unit. Without a name, its state causes none."""
+
+    @property
+    def state(self) -> UnitState:
+        """The unit's state at the last start or look."""
+
+    async def look(self) -> Step | None:
+        """Update `state`. If the unit needs another start, return the function that makes it."""
+
+
+class ReportedUnit:
+    """The `Unit` that the two functions of `OwnedResource.supervise` describe."""
+
+    def __init__(
+        self, failed_unit: Callable[[], Awaitable[str]], has_started: Callable[[], bool | None]
+    ) -> None:
+        self._failed_unit = failed_unit
+        self._has_started = has_started
+        self.name = ""
+
+    @property
+    def state(self) -> UnitState:
+        """The `UnitState` that corresponds to the results of the two functions."""
+        if (has_started := self._has_started()) is None:
+            return UnitState.LONG_ATTEMPT if self.name else UnitState.RETRYING
+        if has_started:
+            return UnitState.FAILED if self.name else UnitState.UP
+        return UnitState.CANNOT_START
+
+    async def look(self) -> None:
+        """Ask whether the unit has failed."""
+        self.name = await self._failed_unit()
+
+
+class Supervision:
+    """Tests a resource while this node holds it.
+
+    The tests run beside the `Holder`, so one that hangs never delays a release.
+    """
+
+    def __init__(
+        self,
+        agent: PluginAgent,
+        name: str,
+        holder: Holder,
+        *,
+        check: Command,
+        timeout: float,
+        unit: Unit,
+        take: Step,
+        when_granted: Callable[[Step], Awaitable[object]],
+        changed: Callable[[], None],
+    ) -> None:
+        """Call `holder_changed` whenever `holder.is_held` has changed.
+
+        Args:
+            agent: the plugin's agent.
+            name: the resource's name.
+            holder: its only holder.
+            check: a program that succeeds while the resource works; may be empty.
+            timeout: the seconds that `check` may take.
+            unit: the resource's unit.
+            take: starts the whole resource again.
+            when_granted: calls a function that starts something, once the lease allows that.
+            changed: is called when a test may have changed `is_working` or `condition`.
+        """
+        self._agent = agent
+        self._name = name
+        self._holder = holder
+        self._check = check
+        self._timeout = timeout
+        self._unit = unit
+        self._take = take
+        self._when_granted = when_granted
+        self._changed = changed
+        # A plugin that has nothing to test may never call `holder_changed`.
+        self.condition: str = UNTESTED if check or unit.name else WORKS
+        """What the last test has found since this node took the resource."""
+        self.fault: NodeProblem | None = None
+        """Why `condition` is `fails`."""
+        self._passes: bool | None = None if check else True
+        """Whether `check` passes; None after a start, until it passes or has failed enough."""
+        self._failed_checks = 0
+        """How many times in a row `check` has failed."""
+        self._fruitless_restarts = 0
+        """How many times the resource has been started again without coming to work."""
+        self._pause_ends_at = 0.0
+        """The reactor's time before which the next of those starts must not begin."""
+        self._is_test_fresh = False
+        """Whether `changed` is being called with the result of a test."""
+        self._testing: Deferred[tuple[str, Step | None]] | None = None
+        self._timer = Timer.in_plugin(agent, self._begin_round)
+
+    def is_working(self, *, counts_check: bool) -> bool | None:
+        """Whether `check` passes, or else whether the unit has started; None if unknown.
+
+        A `check` that does not pass decides only with `counts_check`.
+
+        A unit is known to fail only at the moment of a test. Its next attempt may succeed, and a
+        holder that gave up between two tests would stop a unit that has just come up.
+        """
+        if self._check and (counts_check or self._passes):
+            return self._passes
+        if self._unit.state in _FAILED_STARTS:
+            return False if self._is_test_fresh else None
+        return None if self._unit.state.is_retried else True
+
+    def has_fruitless_retries(self, *, counts_check: bool) -> bool:
+        """Whether `is_working` is false, and warned of, because the unit keeps failing."""
+        if self._check and counts_check:
+            return False
+        return self.is_working(counts_check=False) is False and self.fault is not None
+
+    def holder_changed(self) -> None:
+        """Forget all results, and test the resource from now on if it is held."""
+        self._timer.cancel()
+        if self._testing is not None:
+            self._testing.cancel()
+        self._failed_checks = self._fruitless_restarts = 0
+        self.condition = UNTESTED
+        self.fault = None
+        self._passes = None if self._check else True
+        if self._holder.is_held:
+            self._timer.set(INTERVAL)
+
+    def _begin_round(self) -> None:
+        # Not in the timer's call, which would be cut off at `hook_timeout`.
+        _ = self._agent.as_task(self._round()).addErrback(
+            lambda failure: failure.trap(CancelledError)
+        )
+
+    async def _round(self) -> None:
+        """Test the resource once, start it again if that is due, and schedule the next test."""
+        self._testing = self._agent.as_task(self._test())
+        try:
+            error, start_unit = await self._testing
+        finally:
+            self._testing = None
+        self._failed_checks = self._failed_checks + 1 if error else 0
+        self._judge(error)
+        # Fewer failures than `FAILURES` decide nothing: the last verdict stands.
+        if not error or self._failed_checks >= FAILURES:
+            self._passes = not error
+        # Only during this call can `is_working` say that a unit cannot start.
+        self._is_test_fresh = True
+        self._changed()
+        self._is_test_fresh = False
+        # A `check` that keeps failing restarts the whole resource. With a `check`, the unit's state
+        # restarts nothing. Without one, a unit whose start has failed is left to systemd's retries,
+        # until `look` returns `start_unit` because systemd has given up.
+        pause = INTERVAL
+        if self._failed_checks >= FAILURES:
+            pause = min(pause, await self._restart_if_due(self._take))
+        elif self._check or not self._unit.state.is_retried:
+            self._fruitless_restarts = 0
+        elif start_unit is not None:
+            pause = min(pause, await self._restart_if_due(start_unit))
+        if self._holder.is_held:
+            self._timer.set(pause)
+
+    async def _restart_if_due(self, start: Step) -> float:
+        """Have the holder call `start`, unless a pause lasts; return the pause's seconds left."""
+        now = self._agent.reactor.seconds
+        # The first restart is at once, and later ones wait for the growing pause. `_round` tests
+        # again when that ends, so that a resource which has recovered is not restarted.
+        if not self._fruitless_restarts or now() >= self._pause_ends_at:
+            if not self._holder.error:  # else the holder is repeating a start that has failed
+                self._holder.repeat(partial(self._when_granted, start))
+                await self._holder.settled()
+            self._fruitless_restarts += 1
+            self._pause_ends_at = now() + _PAUSES.pause(self._fruitless_restarts)
+        left: float = self._pause_ends_at - now()
+        return max(left, RETRY_MIN)
+
+    async def _test(self) -> tuple[str, Step | None]:
+        """Return why `check` has failed, which may be empty, and what `Unit.look` returns."""
+        error = ""
+        try:
+            await run_command(self._agent, self._name, self._check, self._timeout)
+        except HolderError as why:
+            error = str(why)
+        return error, await self._unit.look()
+
+    def _judge(self, error: str) -> None:
+        """Set `fault` and `condition` after a test in which `check` has failed with `error`."""
+        before, self.fault = self.fault, self._fault(error)
+        if self.fault is not None and self.fault != before:
+            self._agent.logger.warning("%s", self.fault.cause)
+        # Between a fault and success, as after one failed `check`, the condition is `UNTESTED`.
+        # That raises no warning, but does not end an earlier one either, as `WORKS` would.
+        works = not error if self._check else self._unit.state is UnitState.UP
+        if self.fault is not None:
+            self.condition = FAILS
+        elif works:
+            self.condition = WORKS
+        else:
+            self.condition = UNTESTED
+
+    def _fault(self, error: str) -> NodeProblem | None:
+        """Return the problem of a `check` that keeps failing, or of a failing unit; else None."""
+        subject = subject_of(self._agent, self._name)
+        unit = self._unit.name
+        state = self._unit.state
+        if self._failed_checks >= FAILURES:
+            remedy = "remove the cause, which the log shows; serfd keeps starting it"
+            return NodeProblem(
+                "owner", f"{subject} fails its check: {error}", remedy, subject=subject
+            )
+        if not unit or state not in _UNIT_FAULTS:
+            return None
+        if state in (UnitState.FAILED, UnitState.GIVEN_UP):
+            remedy = f"see systemctl status {unit}, and start it; with `check`, serfd does that"
+        elif state is UnitState.CRASHING:
+            remedy = (
+                f"remove the cause, which journalctl -u {unit} shows; systemd keeps starting it"
+            )
+        else:
+            remedy = f"remove the cause, which systemctl status {unit} shows, and start the unit"
+        cause = f"{subject} is held, but its unit {unit} {_UNIT_FAULTS[state]}"
+        return NodeProblem("owner", cause, remedy, subject=subject)

@@ -1,0 +1,44 @@
+"""`Flapping`: reports a check that keeps failing and recovering."""
+
+from collections import deque
+
+from serfd.base.problems import NodeProblem, ProblemSlot
+from serfd.features.services.checks.check import CheckOwner
+from serfd.system.net.timer import Timer
+
+FALLS = 3
+FALLS_TIME = 600.0
+"""A check that has turned critical this often within that many seconds is flapping."""
+
+
+class Flapping:
+    """Lists a problem while one check keeps failing, even at the moments when it passes."""
+
+    def __init__(self, agent: CheckOwner, name: str) -> None:
+        self._agent = agent
+        self._name = name
+        self._falls: deque[float] = deque(maxlen=FALLS)
+        self._problem = ProblemSlot(agent.report_problem)
+        self._end = Timer.in_plugin(agent, self.stop)
+
+    def fell(self, note: str) -> None:
+        """Note that the check has turned critical; `note` is its output."""
+        now = self._agent.reactor.seconds()
+        self._falls.append(now)
+        left = self._falls[0] + FALLS_TIME - now
+        if len(self._falls) == FALLS and left > 0:
+            cause = (
+                f"check {self._name!r} is flapping: it has failed {FALLS} times within "
+                f"{FALLS_TIME / 60:g} minutes, last with: {note or 'no output'}"
+            )
+            remedy = (
+                "each failure makes its service or member unhealthy: find the fault with serfctl "
+                "history, or raise the check's `failures` and `successes`"
+            )
+            self._problem.set(NodeProblem("flapping", cause, remedy, subject=self._name))
+            self._end.set(left)
+
+    def stop(self) -> None:
+        """End the problem, because the check is removed or has been steady for long enough."""
+        self._end.cancel()
+        self._problem.set(None)

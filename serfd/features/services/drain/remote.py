@@ -1,0 +1,113 @@
+"""Tells another member to change its maintenance, and follows it. `Orders` is the other side."""
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+
+from serfd.agent import asking
+from serfd.agent.asking import NoAnswer
+from serfd.agent.surveys import Asker, LongTopic
+from serfd.base.errors import CommandError, DrainIncomplete
+from serfd.base.text import nearest
+from serfd.events import Member, Status
+from serfd.features.services.drain.drain_state import ERROR_CODES, DrainState, ShowProgress
+from serfd.features.services.drain.order_messages import Ask, MaintenanceOrder, Reply
+from serfd.features.services.drain.orders import Orders
+
+POLL_INTERVAL = 0.2
+"""Seconds between an answer about an order's progress and the next question."""
+SILENT_ROUNDS_MAX = 8
+"""Questions in a row that a member may leave unanswered during its wait."""
+ORDER_SIZE_MAX = 1024
+"""Bytes of an order, which must fit into a packet."""
+
+
+class _Agent(Asker, Protocol):
+    maintenance_topic: LongTopic[Ask, Reply]
+
+    @property
+    def orders(self) -> Orders: ...
+    def member(self, name: str) -> Member | None: ...
+    def members(self) -> Sequence[Member]: ...
+
+
+def give_order(
+    agent: _Agent, member: str, order: MaintenanceOrder, progress: ShowProgress | None
+) -> Deferred[DrainState]:
+    """Have `member` begin or end maintenance; fires with the final state.
+
+    `progress` gets each new state. Cancelling ends the member's wait, but not its maintenance.
+    `FullClusterAgent.change_maintenance` lists the errors.
+    """
+    if member == agent.name:
+        return agent.orders.carry_out(member, order, progress)
+    size = len(asking.pack(order))
+    if size > ORDER_SIZE_MAX:
+        raise ValueError(
+            f"the request has {size} bytes, of at most {ORDER_SIZE_MAX}: shorten the reason"
+        )
+    return Deferred.fromCoroutine(_give(agent, member, order, progress))
+
+
+async def _give(
+    agent: _Agent, member: str, order: MaintenanceOrder, progress: ShowProgress | None
+) -> DrainState:
+    _check_alive(agent, member)
+    ticket = await _ticket(agent, member, order)
+    try:
+        return await _follow(agent, member, Ask(ticket=ticket, order=order), progress)
+    except CancelledError:
+        # The ticket without the order tells the member to end its wait.
+        _ = Deferred.fromCoroutine(agent.maintenance_topic.ask(member, Ask(ticket=ticket)))
+        raise
+
+
+def _check_alive(agent: _Agent, name: str) -> None:
+    member = agent.member(name)
+    if member is None:
+        near = nearest(name, [known.name for known in agent.members()])
+        hint = f"; did you mean {near!r}?" if near else ""
+        raise CommandError(f"there is no member {name!r}{hint}")
+    if member.status is not Status.ALIVE:
+        raise CommandError(f"{name} is not alive: its status is {member.status.name.lower()}")
+
+
+async def _ticket(agent: _Agent, member: str, order: MaintenanceOrder) -> int:
+    """Return a new ticket of `member`. Raises CommandError if it cannot take the order."""
+    reply = await agent.maintenance_topic.ask(member, Ask(), insist=True)
+    if reply is NoAnswer.SILENT:
+        raise CommandError(f"{member} does not answer, and nothing has changed: run serfctl doctor")
+    if isinstance(reply, NoAnswer):
+        raise CommandError(f"{member} runs Serf, which knows no maintenance")
+    _raise_error(member, reply)
+    return reply.ticket
+
+
+async def _follow(
+    agent: _Agent, member: str, ask: Ask, progress: ShowProgress | None
+) -> DrainState:
+    """Repeat the order, which begins only once, until its state is final."""
+    shown = None
+    silent_rounds = 0
+    while silent_rounds < SILENT_ROUNDS_MAX:
+        reply = await agent.maintenance_topic.ask(member, ask)
+        silent_rounds = silent_rounds + 1 if isinstance(reply, NoAnswer) else 0
+        if isinstance(reply, Reply):
+            _raise_error(member, reply)
+            state = reply.state
+            if state is not None and state != shown:
+                shown = state
+                if progress is not None:
+                    progress(state)
+                if state.stage == "done":
+                    return state
+        await deferLater(agent.reactor, POLL_INTERVAL, lambda: None)
+    raise DrainIncomplete(f"{member} no longer answers; serfctl status -all shows what holds")
+
+
+def _raise_error(member: str, reply: Reply) -> None:
+    if reply.error:
+        kinds = {code: kind for kind, code in ERROR_CODES.items()}
+        raise kinds.get(reply.code, CommandError)(f"{member}: {reply.error}")

@@ -1,0 +1,449 @@
+"""`Checks`: runs all health checks of this node, and knows the status of each.
+
+It is a part of `Registry`, which passes many calls on to it.
+"""
+
+import logging
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec import Struct
+from twisted.internet.defer import Deferred, gatherResults
+
+from serfd.agent.running_node import RunningNode
+from serfd.base.errors import CommandError
+from serfd.events import Query, Service
+from serfd.features.services import last_health
+from serfd.features.services.check_owner import NodeCheckOwner, Record
+from serfd.features.services.checks.verdict import Health, one_line
+from serfd.features.services.definitions import NODE, RATE_MAX, DefinedCheck, changed_keys
+from serfd.features.services.last_health import LastHealth
+from serfd.features.services.maintenance import Maintenance
+from serfd.features.services.node_checks import NodeChecks
+from serfd.features.services.node_health import MAINTENANCE, NodeHealth
+from serfd.features.services.registrations import Registrations
+
+if TYPE_CHECKING:
+    from serfd.features.services.checks.rounds import Rounds
+
+_METRICS = {
+    "checks": "services.checks",
+    "failed": "services.failed",
+    "seconds": "services.duration",
+}
+_STATUSES: Mapping[str, Health] = {health.text: health for health in Health}
+
+_log = logging.getLogger("serfd.services")
+
+
+class CheckStatus(Struct, frozen=True):
+    """A check of this node's registry."""
+
+    id: str
+    instance: str
+    """Empty for a check of the whole node."""
+    kind: str
+    """`http`, `ttl` …"""
+    status: str
+    output: str
+    name: str
+    notes: str
+
+
+class _BeforeResult(NamedTuple):
+    before_restart: Health | None
+    has_joined_passing: bool
+    """Whether the check was added to an instance that passed, as a reload may do."""
+
+
+class Checks:
+    """Runs the checks that `Registrations` defines, and holds the `NodeChecks` of each plugin.
+
+    Where a method takes the id of an instance, `NODE` stands for the checks of the node itself,
+    without those of its instances.
+    """
+
+    def __init__(
+        self,
+        node: RunningNode,
+        record: Record,
+        registrations: Registrations,
+        health: NodeHealth,
+        maintenance: Maintenance,
+        *,
+        announce: Callable[[], None],
+        node_checked: Callable[[], None],
+        deregister: Callable[[str], None],
+    ) -> None:
+        """Call `follow_definitions` after each change of `registrations`.
+
+        Args:
+            node: the running node.
+            record: adds an entry to the history.
+            registrations: defines the checks.
+            health: gets the status of the node's own checks.
+            maintenance: says whose failures are expected, and so do not count as flapping.
+            announce: is called for a result that is a check's first, changes its status, or may end
+                a withdrawal.
+            node_checked: is called after results of a plugin's checks.
+            deregister: removes an instance that has been critical for its `deregister_after`.
+        """
+        self._node = node
+        self._record = record
+        self._registrations = registrations
+        self._health = health
+        self._maintenance = maintenance
+        self._announce = announce
+        self._node_checked = node_checked
+        self._deregister = deregister
+        self._owner = NodeCheckOwner(node, record, _log, _METRICS.__getitem__)
+        self.state_dir: Path | None = None
+        """The folder for reports and last results; set it before the first check is defined."""
+        self._defined: Mapping[str, DefinedCheck] = {}
+        self._rounds: Rounds | None = None
+        self._by_plugin: dict[str, NodeChecks] = {}
+        self._last_health: LastHealth | None = None
+        self._instances = registrations.instances
+        """As of the latest call of `follow_definitions`."""
+        self._before_result: dict[str, _BeforeResult] = {}
+        """What stands in for the result of each check that has had none."""
+        self.statuses: dict[str, Health] = {}
+        """The status of each defined check at the latest call of `update_statuses`."""
+        self._outdated: dict[str, None] = {}
+        """The checks that have come, gone or changed since that call."""
+        self._was_in_maintenance = False
+        self._removal_cancellers: dict[tuple[str, float], Callable[[], None]] = {}
+        """By check and its `deregister_after`."""
+
+    def follow_definitions(self) -> None:
+        """Run exactly the checks that are defined now."""
+        defined = self._registrations.defined.checks
+        changed = changed_keys(self._defined, defined)
+        new = [check for check in changed if check not in self._defined]
+        self._before_result |= {
+            added: self._before_first_result(added, defined[added]) for added in new
+        }
+        for check in changed:
+            self._outdated[check] = None
+            if check not in defined:
+                self._before_result.pop(check, None)
+        # Only now: `_before_first_result` has judged the new checks by the previous instances.
+        self._defined = defined
+        self._instances = self._registrations.instances
+        if self._rounds is None and self._defined:
+            file = self._path("service-reports.json")
+            self._rounds = self._owner.rounds(self._result_came, rate=RATE_MAX, file=file)
+            self._rounds.is_in_maintenance = self._is_subject_withdrawn
+            self._rounds.is_outage = self._takes_node_down
+            self._rounds.lists_warning = self._lists_warning
+            self._rounds.initial_status = self._initial_status
+        if self._rounds is not None:
+            self._rounds.run(
+                {check: definition.plan for check, definition in self._defined.items()}
+            )
+            self._rounds.review_problems(check for check in changed if check in defined)
+            # A plugin may give the status of an instance that it provides. That status appears as a
+            # check which never runs, and whose result is set here.
+            for check, finding in self._registrations.provisions.findings().items():
+                self._rounds.decide(check, finding)
+
+    def of_plugin(self, plugin: str) -> NodeChecks:
+        """Return the checks by which a plugin sets the tag `health`."""
+        if plugin not in self._by_plugin:
+            logger = logging.getLogger(f"serfd.plugins.{plugin}{self._node.log_suffix}")
+            owner = NodeCheckOwner(
+                self._node, self._record, logger, lambda name: f"plugins.{plugin}.{name}"
+            )
+            self._by_plugin[plugin] = NodeChecks(
+                plugin,
+                self._path(plugin),
+                owner,
+                self._health,
+                self._maintenance,
+                self._opened_last_health(),
+                self._node_checked,
+            )
+        return self._by_plugin[plugin]
+
+    def keep_plugins(self, plugins: Container[str]) -> None:
+        """Stop waiting for the checks of all plugins but these."""
+        for plugin, checks in self._by_plugin.items():
+            if plugin not in plugins:
+                checks.removed()
+        self._node_checked()
+
+    def report(self, check: str, status: str, note: str) -> None:
+        """Take a program's report for a check with a `ttl`, as `Registry.report` describes."""
+        if status not in _STATUSES:
+            raise ValueError(f"status is {status[:40]!r}, expected {', '.join(_STATUSES)}")
+        of_instance = () if check == NODE else self._instances.checks.get(check, ())
+        names = [check, f"service:{check}", *(of_instance if len(of_instance) == 1 else ())]
+        name = next((name for name in names if name in self._defined), check)
+        if self._rounds is None or name not in self._defined:
+            raise LookupError(f"this node has no check {one_line(check)!r}")
+        if not self._rounds.is_reported(name):
+            raise CommandError(f"the check {name!r} has no ttl, so serfd runs it itself")
+        self._rounds.report(name, _STATUSES[status], note)
+
+    def recheck(self, instances: Iterable[str]) -> None:
+        """Run the checks of these instances now; their earlier results no longer count."""
+        for rounds, check in self._checks_of(instances):
+            rounds.recheck(check)
+
+    def hurry(self, instances: Iterable[str]) -> None:
+        """Run those checks of these instances now that do not pass."""
+        for rounds, check in self._checks_of(instances):
+            if rounds.fault(check):
+                rounds.hurry(check)
+
+    def reread_authorities(self) -> None:
+        """Let all checks read their `ca_file` again."""
+        if self._rounds is not None:
+            self._rounds.reread_authorities()
+        for checks in self._by_plugin.values():
+            checks.reread_authorities()
+
+    def review_outages(self) -> None:
+        """Update the problems of the node's own checks, which are no outages in maintenance."""
+        if self._was_in_maintenance != self._health.is_in_maintenance:
+            self._was_in_maintenance = self._health.is_in_maintenance
+            for rounds in (self._rounds, *(checks.rounds for checks in self._by_plugin.values())):
+                if rounds is not None:
+                    rounds.review_outages()
+
+    def update_statuses(self) -> None:
+        """Bring `statuses` up to date, and with it the tag `health` and the stored results."""
+        defined = self._defined
+        statuses = self.statuses
+        outdated, self._outdated = self._outdated, {}
+        for check in outdated:
+            if check in defined:
+                statuses[check] = self._status(check)
+            else:
+                statuses.pop(check, None)
+        if self._last_health is not None:
+            # Those with a `ttl` outlast a restart by their stored reports.
+            without_ttl = (
+                check for check, definition in defined.items() if definition.settings.ttl is None
+            )
+            self._last_health.note_checks({check: statuses[check] for check in without_ttl})
+        of_node = [statuses[check] for check in self._registrations.instances.checks.get(NODE, ())]
+        self._health.set_registered(max(of_node, default=None))
+        self._plan_removals()
+
+    def stop(self) -> Deferred[Any]:
+        """End all checks; fires when their reports and last results are stored."""
+        while self._removal_cancellers:
+            self._removal_cancellers.popitem()[1]()
+        stopped = [checks.stop() for checks in self._by_plugin.values()]
+        if self._rounds is not None:
+            stopped.append(self._rounds.stop())
+        if self._last_health is not None:
+            stopped.append(self._last_health.stop())
+        return gatherResults(stopped)
+
+    # What the checks have found.
+
+    @property
+    def is_plugin_running(self) -> bool:
+        """Whether a plugin is checking the node."""
+        return any(checks.is_running for checks in self._by_plugin.values())
+
+    def listed(self) -> list[CheckStatus]:
+        """Return the defined checks with their latest output, sorted by id."""
+        found = []
+        for check, (instance, settings, plan) in sorted(self._defined.items()):
+            assert self._rounds is not None
+            verdict = self._rounds.verdicts[check]
+            status = self.statuses[check].text
+            output = "" if verdict.health is None else verdict.latest.note
+            texts = settings.name, settings.notes
+            found.append(CheckStatus(check, instance, plan.kind, status, output, *texts))
+        return found
+
+    def is_critical(self, instance: str) -> bool:
+        """Whether one of an instance's checks has the status critical in `statuses`."""
+        checks = self._instances.checks.get(instance, ())
+        return any(self.statuses.get(check) is Health.CRITICAL for check in checks)
+
+    def is_rechecking(self, instances: Iterable[str]) -> bool:
+        """Whether a check of these instances has had no result since `recheck`."""
+        return any(check in rounds.unproven for rounds, check in self._checks_of(instances))
+
+    def fault(self, instance: str) -> str:
+        """Return why the checks of an instance do not pass; empty if they do."""
+        if instance != NODE and instance not in self._registrations.defined.instances:
+            return "its plugin has not provided it yet"
+        for plugin, checks in self._by_plugin.items() if instance == NODE else ():
+            if checks.is_awaited:
+                return f"plugin {plugin} has not started its checks"
+        for rounds, check in self._checks_of([instance]):
+            if fault := rounds.fault(check):
+                return fault
+            # The check may still have its initial status.
+            if rounds is self._rounds and self._status(check) is Health.CRITICAL:
+                return f"check {check!r} has no result yet"
+        return ""
+
+    def passes(self, name: str, instances: Sequence[Service]) -> bool | None:
+        """Return whether the check, instance or service `name` passes; None if not yet known.
+
+        `instances` are the announced ones with that id or name, of which one must pass. A warning
+        counts as passing. Raises LookupError for an unknown name.
+        """
+        verdicts: list[bool | None] = []
+        if instances:
+            # The best instance decides: one that passes, or else one that still may.
+            found = set(map(self._instance_passes, instances))
+            verdicts.append(next(best for best in (True, None, False) if best in found))
+        if name in self._defined:
+            verdicts.append(self._check_passes(name))
+        for checks in self._by_plugin.values():
+            if checks.rounds is None:
+                continue
+            if verdict := checks.rounds.verdicts.get(name):
+                if verdict.health is None:
+                    return None
+                verdicts.append(verdict.health is not Health.CRITICAL)
+        if verdicts:
+            return _all_pass(verdicts)
+        # The name may be that of a check which a plugin has yet to declare.
+        if any(checks.is_expected for checks in self._by_plugin.values()):
+            return None
+        raise LookupError(f"this node has no check or service {one_line(name)!r}")
+
+    def passing_targets(self) -> list[tuple[str, str, int]]:
+        """Return the instance's id, the host and the port of each passing check that connects."""
+        from serfd.features.services.checks.plan import (
+            target_of,  # not at the start: it loads the HTTP client
+        )
+
+        targets: list[tuple[str, str, int]] = []
+        for check, (instance, _, plan) in self._defined.items():
+            if self.statuses[check] is not Health.PASSING:
+                continue
+            if target := target_of(plan.check):
+                targets.append((instance, *target))
+        return targets
+
+    def answer(self, query: Query) -> bytes:
+        """Answer `_checks` with the checks that do not pass; the payload may name an instance."""
+        wanted = query.payload.decode(errors="replace")
+        statuses = {
+            check: status
+            for check, status in self.statuses.items()
+            if not wanted or self._defined[check].instance in (wanted, NODE)
+        }
+        summary = "{}" if self._rounds is None else self._rounds.summary(statuses)
+        return summary.encode()
+
+    # Steps.
+
+    def _path(self, name: str) -> Path | None:
+        return None if self.state_dir is None else self.state_dir / name
+
+    def _opened_last_health(self) -> LastHealth:
+        if self._last_health is None:
+            self._last_health = LastHealth(self._node, self._path(last_health.FILE))
+        return self._last_health
+
+    # A check with a `ttl` inherits no status from before a restart, because its last report is
+    # stored.
+    def _before_first_result(self, check: str, defined: DefinedCheck) -> _BeforeResult:
+        earlier = self._opened_last_health().take(check)
+        others = self._instances.checks.get(defined.instance, ())
+        return _BeforeResult(
+            before_restart=earlier if defined.plan.check.ttl is None else None,
+            has_joined_passing=defined.instance in self._instances.as_if_passing
+            and all(map(self._check_passes, others)),
+        )
+
+    def _checks_of(self, instances: Iterable[str]) -> Iterator[tuple["Rounds", str]]:
+        for instance in instances:
+            for check in self._registrations.instances.checks.get(instance, ()):
+                assert self._rounds is not None
+                yield self._rounds, check
+            for checks in self._by_plugin.values() if instance == NODE else ():
+                rounds = checks.rounds
+                if rounds is not None:
+                    yield from ((rounds, check) for check in rounds.verdicts)
+
+    def _status(self, check: str) -> Health:
+        """Return a check's status; before any result, the inherited or the configured one."""
+        assert self._rounds is not None
+        health = self._rounds.verdicts[check].health
+        if health is not None:
+            return health
+        settings = self._defined[check].settings
+        before_restart = self._before_result[check].before_restart
+        if settings.sets_status or before_restart is None:
+            return self._initial_status(check)
+        return before_restart
+
+    def _initial_status(self, check: str) -> Health:
+        return _STATUSES[self._defined[check].settings.status]
+
+    def _instance_passes(self, instance: Service) -> bool | None:
+        if instance.health != Health.CRITICAL.text:
+            return instance.health != MAINTENANCE
+        # The instance may be critical only because a check has had no result yet.
+        checks = [check for check in instance.checks if check in self._defined]
+        return _all_pass([self._check_passes(check) for check in checks])
+
+    def _check_passes(self, check: str) -> bool | None:
+        """Return whether a check counts as passing for `passes`; None if that is still unknown."""
+        if self._status(check) is not Health.CRITICAL:
+            return True
+        assert self._rounds is not None
+        has_result = self._rounds.verdicts[check].health is not None
+        if has_result or self._defined[check].settings.sets_status:
+            return False
+        # The check is critical only for lack of a result. If a reload has added it to a passing
+        # instance, it counts as passing meanwhile, so that nothing which depends on it stops.
+        return True if self._before_result[check].has_joined_passing else None
+
+    def _is_subject_withdrawn(self, check: str) -> bool:
+        authors = self._maintenance.authors
+        return bool(authors(self._defined[check].instance) or authors(NODE))
+
+    def _lists_warning(self, check: str) -> bool:
+        return self._defined[check].settings.report_warnings
+
+    def _takes_node_down(self, check: str) -> bool:
+        """Whether a check's failure is to be listed as an outage: only that of the whole node.
+
+        The outage of a single instance needs no report, because gossip shows it to everybody.
+        """
+        return self._defined[check].instance == NODE and not self._health.is_in_maintenance
+
+    def _result_came(self, check: str) -> None:
+        is_first = self._before_result.pop(check, None) is not None
+        if self._status(check) is not self.statuses.get(check):
+            self._outdated[check] = None
+            self._announce()
+        elif is_first or self._maintenance.ending():
+            # The status is the same, but `passes` or a return may have changed.
+            self._announce()
+
+    def _plan_removals(self) -> None:
+        due: set[tuple[str, float]] = {
+            (check, definition.settings.deregister_after)
+            for check, definition in self._defined.items()
+            if definition.settings.deregister_after and self.statuses[check] is Health.CRITICAL
+        }
+        for key in self._removal_cancellers.keys() - due:
+            self._removal_cancellers.pop(key)()
+        for check, after in sorted(due - self._removal_cancellers.keys()):
+            self._removal_cancellers[check, after] = self._owner.later(
+                after, self._remove, check, after
+            )
+
+    def _remove(self, check: str, after: float) -> None:
+        _log.warning("check %r has been critical for %g s: removing its instance", check, after)
+        self._deregister(self._defined[check].instance)
+
+
+def _all_pass(verdicts: Sequence[bool | None]) -> bool | None:
+    """Return False if one has failed, and otherwise None if one has no result."""
+    return next((worst for worst in (False, None) if worst in verdicts), True)

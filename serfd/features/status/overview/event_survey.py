@@ -1,0 +1,232 @@
+"""`EventSurvey`: asks all members what their plugins have done with user events.
+
+`serfctl event -wait` asks for the outcomes of one event, and `serfctl deliveries -all` for a
+listing of the failed, running and waiting events. docs/spec/outcomes.md has the messages.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Annotated, Any, NamedTuple
+
+from msgspec import Meta, Struct, to_builtins
+from msgspec.structs import replace
+
+from serfd.agent.agent import Agent
+from serfd.agent.asking import NoAnswer
+from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
+from serfd.agent.surveys import LongTopic
+from serfd.base.errors import CommandError
+from serfd.base.text import cut
+from serfd.events import Status, UserEvent
+from serfd.protocol.serf.choices import chosen_among
+from serfd.protocol.serf.user_events import event_digest
+
+LISTED_MAX = 64
+"""The most events of one member that `serfctl deliveries -all` lists."""
+ALL_LISTED_MAX = 10_000
+"""The most events of all members that it lists."""
+NAME_MAX = 128
+"""The most characters of an event's name that a question carries; a longer one is left out."""
+WHY_UNANSWERED = {
+    OutcomeState.SILENT: "no answer",
+    OutcomeState.OLDER: "runs Serf, which cannot tell",
+    OutcomeState.DOWN: "out of service; if it is gone for good, run serfctl force-leave",
+}
+"""The states of a member that has not answered, each with its explanation."""
+
+_NOT_CHOSEN = PluginOutcome(
+    "", OutcomeState.UNKNOWN, "it did not find itself chosen when the event arrived"
+)
+_MORE = "more events; run serfctl deliveries PLUGIN there"
+
+
+class _OutcomeAsk(Struct, frozen=True, array_like=True):
+    serial: int = 0
+    offset: Annotated[int, Meta(ge=0)] = 0
+    digest: bytes = b""
+    name: str = ""
+
+
+class _ListingAsk(Struct, frozen=True, array_like=True):
+    serial: int = 0
+    offset: Annotated[int, Meta(ge=0)] = 0
+    plugin: str = ""
+
+
+class _MemberListing(Struct):
+    rows: list[dict[str, str | int | list[str] | None]]
+    """`in_background` travels as 1: a member would report a bool as a problem."""
+    note: str = ""
+
+
+class ChosenOutcomes(Struct):
+    """A member's answer about an event for chosen members."""
+
+    is_chosen: bool | None
+    """None before the event has arrived, and after a restart."""
+    tags: Mapping[str, str]
+    """The member's tags, if `is_chosen` is None."""
+    outcomes: list[PluginOutcome]
+
+
+class Attendance(NamedTuple):
+    """The members from which an event's outcome is expected, by whether they can be asked."""
+
+    living: set[str]
+    down: set[str]
+    """The members that have failed, or are expected back from maintenance."""
+    left: dict[str, float]
+    """The seconds since each member has left. A leave may be the first half of a restart."""
+    gone: frozenset[str] = frozenset()
+    """The members that have left, and count all the same."""
+
+
+class EventSurvey:
+    """Asks the members what has become of events, and answers them."""
+
+    def __init__(self, agent: Agent, *, shares_stderr: bool) -> None:
+        self._agent = agent
+        self.shares_stderr = shares_stderr
+        """Whether other members get the output of failed scripts: the setting `share_stderr`."""
+        self.unloaded: Sequence[str] = ()
+        """The plugins that should run, but could not be loaded."""
+        self._outcomes = LongTopic(
+            agent, "/outcome", _OutcomeAsk, list[PluginOutcome], self._own_outcomes
+        )
+        # It needs a topic of its own: 0.16.0 would report a `*` handler's run of the envelope.
+        self._chosen_outcomes = LongTopic(
+            agent, "/chosen-outcome", _OutcomeAsk, ChosenOutcomes, self._own_chosen_outcomes
+        )
+        self._leaves = LongTopic(agent, "/left-since", _OutcomeAsk, list[str], self._own_leaves)
+        self._listings = LongTopic(
+            agent, "/deliveries", _ListingAsk, _MemberListing, self._own_listing
+        )
+
+    def attendance(self) -> Attendance:
+        """Return the members as this node sees them now."""
+        living = {self._agent.name}
+        down = {member.name for member in self._agent.outages.missing_members()}
+        left = self._agent.outages.leave_ages()
+        now = self._agent.wall_clock()
+        for member in self._agent.members():
+            if member.status in (Status.ALIVE, Status.LEAVING):
+                living.add(member.name)
+                left.pop(member.name, None)
+            elif member.status is Status.FAILED:
+                down.add(member.name)
+            elif member.since:
+                left[member.name] = now - member.since
+        return Attendance(living, down - living, left)
+
+    async def outcomes(
+        self, members: Collection[str], event: UserEvent
+    ) -> dict[str, list[PluginOutcome] | NoAnswer]:
+        """Return what these members say about a user event."""
+        return await self._outcomes.survey(sorted(members), _question_about(event))
+
+    async def chosen_outcomes(
+        self, members: Collection[str], event: UserEvent
+    ) -> dict[str, ChosenOutcomes | NoAnswer]:
+        """Return what these members say about a user event for chosen members."""
+        return await self._chosen_outcomes.survey(sorted(members), _question_about(event))
+
+    async def left_since(self, event: UserEvent) -> set[str]:
+        """Return the members that an event was for, and that any member has seen leave since."""
+        # This node's own list may lack them, as after a restart.
+        answers = await self._leaves.survey(
+            sorted(self.attendance().living), _question_about(event)
+        )
+        return {name for names in answers.values() if isinstance(names, list) for name in names}
+
+    async def older_members(self) -> list[str]:
+        """Return the living members that know no choices, as they run Serf or 0.16.0."""
+        answers = await self._chosen_outcomes.survey(
+            sorted(self.attendance().living), _OutcomeAsk()
+        )
+        unaware = (NoAnswer.TOO_OLD, NoAnswer.ABSENT)
+        return sorted(name for name, answer in answers.items() if answer in unaware)
+
+    async def unfinished(self, plugin: str) -> dict[str, object]:
+        """Return the reply to `serfctl deliveries -all`, for one plugin or with "" for all."""
+        living, down, _, _ = self.attendance()
+        answers = await self._listings.survey(sorted(living), _ListingAsk(plugin=plugin))
+        rows: list[dict[str, object]] = []
+        unanswered = dict.fromkeys(sorted(down), OutcomeState.DOWN)
+        members_by_note: dict[str, list[str]] = {}
+        for member, answer in sorted(answers.items()):
+            if isinstance(answer, NoAnswer):
+                unanswered[member] = state_without(answer)
+            elif len(rows) + len(answer.rows) > ALL_LISTED_MAX:
+                members_by_note.setdefault(_MORE, []).append(member)
+            else:
+                rows += [{"member": member, **_with_mark_as(bool, row)} for row in answer.rows]
+                members_by_note.setdefault(answer.note, []).append(member)
+        for member, state in unanswered.items():
+            members_by_note.setdefault(WHY_UNANSWERED[state], []).append(member)
+        members_by_note.setdefault(self._agent.trust.reason, []).append(self._agent.name)
+        members_by_note.pop("", None)
+        notes = [f"{cut(', '.join(names), 200)}: {note}" for note, names in members_by_note.items()]
+        return {"Deliveries": rows, "Notes": notes, "Unanswered": to_builtins(unanswered)}
+
+    # Answering.
+
+    def _own_outcomes(self, asker: str, question: _OutcomeAsk) -> list[PluginOutcome]:
+        outcomes = list(self._agent.plugin_host.outcomes(question.digest, question.name))
+        for plugin in self.unloaded:
+            outcomes.append(PluginOutcome(plugin, OutcomeState.UNKNOWN, "it could not be loaded"))
+        if self._shares_with(asker):
+            return outcomes
+        return [replace(outcome, full_error="") for outcome in outcomes]
+
+    def _own_chosen_outcomes(self, asker: str, question: _OutcomeAsk) -> ChosenOutcomes:
+        if not question.digest:  # the asker only wants to know who answers
+            return ChosenOutcomes(None, {}, [])
+        is_chosen = self._agent.event_intake.was_chosen(question.digest)
+        me = self._agent.member(self._agent.name)
+        tags = dict(me.tags) if me and is_chosen is None else {}
+        outcomes = [_NOT_CHOSEN] if is_chosen is False else self._own_outcomes(asker, question)
+        return ChosenOutcomes(is_chosen, tags, outcomes)
+
+    def _own_leaves(self, asker: str, question: _OutcomeAsk) -> list[str]:
+        intake = self._agent.event_intake
+        for event in intake.recent():
+            if event_digest(event) == question.digest:
+                age = self._agent.reactor.seconds() - intake.delivered_at(event)
+                left = {name for name, seconds in self.attendance().left.items() if seconds < age}
+                if event.envelope:
+                    left &= chosen_among(self._agent.members(), event.envelope)
+                return sorted(left)
+        return []
+
+    def _own_listing(self, asker: str, question: _ListingAsk) -> _MemberListing:
+        try:
+            commands = self._agent.plugin_host.deliveries_commands(question.plugin)
+        except CommandError as error:
+            return _MemberListing([], str(error))
+        if question.plugin and not commands:
+            return _MemberListing([], "no such plugin")
+        rows = []
+        for command in commands:
+            rows += command.unfinished(with_output=self._shares_with(asker))
+        if len(rows) > LISTED_MAX:  # one plugin's backlog must not hide another's failure
+            rows.sort(key=lambda row: ("failed", "running", "waiting").index(row.state))
+        is_cut = len(rows) > LISTED_MAX or any(command.is_long for command in commands)
+        listed = [_with_mark_as(int, row) for row in to_builtins(rows[:LISTED_MAX])]
+        return _MemberListing(listed, _MORE if is_cut else "")
+
+    def _shares_with(self, asker: str) -> bool:
+        return self.shares_stderr or asker == self._agent.name
+
+
+def state_without(answer: NoAnswer) -> OutcomeState:
+    """Return the state of a living member that has not answered."""
+    return OutcomeState.SILENT if answer is NoAnswer.SILENT else OutcomeState.OLDER
+
+
+def _question_about(event: UserEvent) -> _OutcomeAsk:
+    name = event.name if len(event.name) <= NAME_MAX else ""
+    return _OutcomeAsk(digest=event_digest(event), name=name)
+
+
+def _with_mark_as(kind: type[int], row: dict[str, Any]) -> dict[str, Any]:
+    """Return a row whose `in_background`, if it has one, is of this type."""
+    return row | {"in_background": kind(1)} if "in_background" in row else row

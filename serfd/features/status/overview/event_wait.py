@@ -1,0 +1,125 @@
+"""`EventWait`: sends or finds a user event, and asks the members until its outcome is clear."""
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+
+from twisted.internet.task import deferLater
+
+from serfd.agent.agent import Agent
+from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
+from serfd.client.envelopes import PREFIX
+from serfd.events import Trust, UserEvent
+from serfd.features.status.overview.audience import Audience
+from serfd.features.status.overview.event_survey import EventSurvey
+from serfd.features.status.overview.outcome_tally import OutcomeRow, OutcomeTally
+from serfd.protocol.serf.choices import opened
+
+PAUSE_MIN = 0.25
+PAUSE_MAX = 2.0
+"""Seconds between two rounds of questions. The pause is a quarter of the time waited so far."""
+
+
+class EventWait:
+    """Serves a client of `serfctl event -wait` or `outcome`: `send` or `find`, then `follow`."""
+
+    def __init__(
+        self, agent: Agent, survey: EventSurvey, name: str, plugin: str, *, is_admin: bool
+    ) -> None:
+        """`name` is the event's on the wire. Raises CommandError if that has an invalid choice.
+
+        Only `plugin` counts, or with "" every plugin. Only an admin gets scripts' output.
+        """
+        self._agent = agent
+        self._name = name
+        self._is_admin = is_admin
+        self._now: Callable[[], float] = agent.reactor.seconds
+        self._began = self._now()
+        is_chosen = name.startswith(PREFIX)
+        self._everybody = survey
+        self._survey = Audience(agent, survey, name) if is_chosen else survey
+        self._found: dict[str, object] = {}
+        """The fields of the result that say which event `find` has found."""
+        self._left_since: set[str] = set()
+        """The members that have left since that event, and may have taken a failure with them."""
+        self._new_tally = partial(OutcomeTally, self._began, plugin=plugin, is_chosen=is_chosen)
+        attendance = survey.attendance()
+        # Only a complete list can tell which members are new since the event was sent.
+        known = {member.name for member in agent.members()}
+        known.update(attendance.down, attendance.left)
+        self._tally = self._new_tally(known=known if self._is_list_trusted else None)
+
+    async def send(self, payload: bytes, *, coalesce: bool) -> UserEvent:
+        """Send the event, and return it with its Lamport time. Raises CommandError."""
+        ltimes: list[int] = []
+        await self._agent.user_event(self._name, payload, coalesce=coalesce, sent=ltimes.append)
+        return opened(ltimes[0], self._name, payload, coalesce=coalesce)
+
+    async def find(self, payload: bytes | None, since: float) -> UserEvent | None:
+        """Return the newest recent event of the name, with this payload unless that is None.
+
+        Outcomes from more than `since` seconds ago are unknown.
+        """
+        # Nobody can tell a member that has joined since from one that has restarted.
+        self._tally = self._new_tally(known=None, since=since)
+        name = opened(0, self._name, b"", coalesce=False).name
+        namesakes = [event for event in self._agent.event_intake.recent() if event.name == name]
+        for newer, event in enumerate(reversed(namesakes)):
+            if event.wire_name == self._name and payload in (None, event.payload):
+                self._found = {"LTime": event.ltime, "Payload": event.payload, "Newer": newer}
+                left = await self._everybody.left_since(event)
+                self._left_since = left - self._everybody.attendance().living
+                return event
+        return None
+
+    async def follow(
+        self, event: UserEvent | None, timeout: float, report: Callable[[dict[str, object]], None]
+    ) -> None:
+        """Report the progress after each round of questions, and the result after the last.
+
+        That round begins after `timeout` seconds at the latest, so its answers are up to date.
+        """
+        if event is None:
+            report({"Type": "result", "Result": "not-found", "Members": []})
+            return
+        tally = self._tally
+        is_last_round = False
+        while True:
+            attendance = self._survey.attendance()
+            attendance = attendance._replace(gone=attendance.gone | self._left_since)
+            asked = tally.to_ask(attendance)
+            answers = await self._survey.outcomes(asked, event)
+            # These have just turned out to be chosen.
+            attendance.living.update(answers.keys() - asked)
+            tally.take_round(self._now(), attendance, answers)
+            waited = self._now() - self._began
+            if tally.is_complete or is_last_round:
+                break
+            counts = Counter(row.outcome.state.value for row in tally.rows)
+            report({"Type": "progress", "Counts": dict(counts)})
+            pause = 0.0 if tally.is_next_round_due else min(max(PAUSE_MIN, waited / 4), PAUSE_MAX)
+            is_last_round = waited + pause >= timeout
+            await deferLater(self._agent.reactor, max(0.0, min(pause, timeout - waited)))
+        report(self._result() | self._found)
+
+    @property
+    def _is_list_trusted(self) -> bool:
+        return self._agent.trust in (Trust.TRUSTED, Trust.FETCHING)  # services do not matter here
+
+    def _result(self) -> dict[str, object]:
+        rows = list(self._tally.rows)
+        if not self._is_list_trusted:
+            doubt = PluginOutcome("", OutcomeState.UNKNOWN, self._agent.trust.reason)
+            rows.append(OutcomeRow(self._agent.name, doubt))
+        result = self._tally.result(is_list_trusted=self._is_list_trusted)
+        return {"Type": "result", "Result": result.value, "Members": list(map(self._fields, rows))}
+
+    def _fields(self, row: OutcomeRow) -> dict[str, str]:
+        outcome = row.outcome
+        shows_output = self._is_admin and outcome.full_error
+        return {
+            "member": row.member,
+            "plugin": outcome.plugin,
+            "state": outcome.state.value,
+            "detail": outcome.full_error if shows_output else outcome.detail,
+        }

@@ -1,0 +1,627 @@
+"""`CorePluginAgent`: the core of the node as one plugin sees it.
+
+A plugin's hooks get a `PluginAgent`, which extends this class, as their argument `agent`. Most
+methods forward to the daemon's own `Agent`. `Subscriptions` ties timers and listeners to the time
+in which the plugin runs. The public docstrings are the text of the plugin API's reference.
+"""
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property, partial, wraps
+from pathlib import Path
+from random import Random
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
+
+from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.interfaces import IProtocolFactory
+from twisted.internet.task import deferLater
+
+from serfd import __version__
+from serfd.agent.arguments import checks_arguments
+from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic
+from serfd.agent.cluster_view import ClusterAgent
+from serfd.agent.history import READ_DEFAULT
+from serfd.agent.outages.outage import Outage
+from serfd.agent.plugin_stats import PluginStats
+from serfd.agent.view.watches import Watch
+from serfd.base.denials import permission_hint
+from serfd.base.errors import ConfigError
+from serfd.base.metrics import BOUNDS, Metrics, Unit
+from serfd.base.problems import HistoryEntry, NodeProblem
+from serfd.config.durations import Seconds
+from serfd.config.settings import TlsFiles
+from serfd.events import Event, Member, ServiceEvent
+from serfd.plugin_host.api.plugin_ports import PluginPorts
+from serfd.plugin_host.api.plugin_topics import PluginTopics, Reply, name_on_the_wire
+from serfd.plugin_host.api.retries import Retries
+from serfd.plugin_host.api.subscriptions import Caller, Failures, Listener, Step, Subscriptions
+from serfd.plugin_host.interpreter.unawaited import if_unawaited
+from serfd.protocol.formats import ignored
+from serfd.protocol.gossip.questions import Question
+from serfd.system.http.messages import HttpAnswer, HttpRequest
+from serfd.system.logs.formats import level_number
+from serfd.system.net.ports import OpenPort, Received
+from serfd.system.net.threads import pool_of
+from serfd.system.net.timer import Timer
+from serfd.system.subprocesses.process import ProcessResult, inherited_environment
+from serfd.system.telemetry.process_figures import measure_process
+
+if TYPE_CHECKING:
+    from serfd.agent.agent import Agent
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+OUTPUT_MAX = 65_536
+"""By default, `run` keeps this many bytes of the end of a program's output."""
+
+
+THREADS_MAX = 4
+"""Calls of a plugin's `in_thread` that run at the same time; further ones wait."""
+
+
+@checks_arguments
+class CorePluginAgent(ClusterAgent):
+    """The members of `PluginAgent` that need no optional feature."""
+
+    def __init__(self, agent: "Agent", plugin: str, state_root: Path | None) -> None:
+        """Wrap the node for the plugin named `plugin`, whose `state_dir` lies in `state_root`."""
+        super().__init__(agent)
+        self._state_root = state_root
+        self._subscriptions = Subscriptions()
+        self._topics = PluginTopics(agent, plugin)
+        self._threads = PluginThreads(agent, plugin)
+        # The next three are only declared here; the plugin's host sets them.
+        self._ports: PluginPorts
+        self._options: Any  # the `PluginOptions`, from before the plugin's `__init__`
+        self._script_link: Callable[[], Any]  # returns the `ScriptLink`, from `start` on
+        self._has_warned_of_sleep = False
+        self._unfinished: list[Callable[[], str]] = []
+        self._in_step: dict[str, Any] = {}  # each open `InStep`, by its name
+        self.reads: list[str] = []  # the `service` of each reader, for the host
+        self.plugin = plugin
+        """The plugin's name in the configuration: `notebook` for `[plugins.notebook]`."""
+        self.logger = logging.getLogger(f"serfd.plugins.{plugin}{agent.log_suffix}")
+        """A logger with the plugin's name, whose lines go where serfd's own go, as do those of
+        `logging.getLogger(__name__)`. Line breaks are escaped; pass longer text as
+        `extra={"details": text}`."""
+        self.metrics = PluginMetrics(agent.metrics, plugin)
+        """The plugin's own metrics, among those of the daemon."""
+        self.hook_timeout = Seconds(0.0)
+        """Seconds that a hook may take before it is cancelled; known from `start` on."""
+
+    # The daemon.
+
+    @property
+    def version(self) -> str:
+        """The version of serfd."""
+        return __version__
+
+    @property
+    def uptime(self) -> Seconds:
+        """Seconds since the daemon started."""
+        return Seconds(self._agent.reactor.seconds() - self._agent.started_at)
+
+    def wall_clock(self) -> float:
+        """Return the seconds since 1970; in the testing kit, they follow virtual time."""
+        return self._agent.wall_clock()
+
+    @property
+    def random(self) -> Random:
+        """A source of randomness that the testing kit seeds. It is not fit for secrets."""
+        return self._agent.random
+
+    def stats(self) -> dict[str, dict[str, str]]:
+        """Return what `serfctl info` shows: sections (`serf`, `runtime` …) of names and strings."""
+        return self._agent.stats()
+
+    def plugins(self) -> Sequence[PluginStats]:
+        """Return each plugin's state and counters, as `serfctl plugins` shows them."""
+        return self._agent.plugins()
+
+    def problems(self) -> Sequence[NodeProblem]:
+        """Return what is wrong with this node now, errors first, as `serfctl status` shows it."""
+        return self._agent.problems()
+
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]:
+        """List a problem in `serfctl status`; return a function that removes it.
+
+        Stopping the plugin removes it too.
+        """
+        return self._while_running(lambda: self._agent.report_problem(problem))
+
+    def report_unknown_keys(self, member: str, keys: Sequence[str]) -> None:
+        """Say in `serfctl status` that a member has sent keys which this plugin has ignored.
+
+        The problem advises an upgrade, and ends five minutes after the member's last such message.
+        """
+        self._agent.note_unknown_parts(member, ignored((self.plugin,), keys))
+
+    def outages(self) -> Sequence[Outage] | None:
+        """Return the members, services and instances that are down, without sending a packet.
+
+        The result is None while this node cannot tell: its list of members is not trusted, or it
+        is catching up after a pause. What members report about themselves is in `cluster_status`.
+        """
+        return self._agent.outages.current()
+
+    def follow_outages(self, listener: Callable[[], None]) -> Callable[[], None]:
+        """Call `listener` after each change of `outages`; return a function that ends this.
+
+        Only while somebody follows them are new instances known as such, and marked as pending.
+        """
+        return self._while_running(lambda: self._agent.outages.follow(listener))
+
+    def missing_members(self) -> Sequence[Member]:
+        """Return the members that have failed, or have left for a reboot and are expected back.
+
+        Unlike `members`, the list outlasts restarts of serfd. All have the status failed, and some
+        may be in maintenance.
+        """
+        return self._agent.outages.missing_members()
+
+    def history(
+        self, member: str = "", *, since: float | None = None, limit: int = READ_DEFAULT
+    ) -> "Deferred[list[HistoryEntry]]":
+        """Return the latest entries of `serfctl history`, oldest first; `since`: seconds ago."""
+        return self._agent.history.read(member, since, limit)
+
+    def record(self, kind: str, text: str, member: str = "") -> None:
+        """Add an entry about a member, by default this node, to the history."""
+        self._agent.record(kind, text, member)
+
+    def follow_log(self, listener: Listener, level: str = "INFO") -> Callable[[], None]:
+        """Call `listener(lines)` with the last lines of the log, then with new ones as they come.
+
+        There are calls while the plugin runs, at most ten a second. The listener is called as
+        `later` calls a function, and not again after an exception. It does not get the lines that
+        it logs itself. Return a function that ends the calls. Raises ValueError for an unknown
+        level.
+        """
+        return self._subscriptions.follow_log(self._agent.log, level_number(level), listener)
+
+    def reload(self) -> None:
+        """Read the daemon's configuration again, as SIGHUP does; the log shows the result."""
+        self._agent.reactor.callLater(0, self._agent.reload)
+
+    def shut_down(self) -> None:
+        """Stop the daemon. Other nodes see this one as failed if it has not left before."""
+        self._agent.reactor.callLater(0, self._agent.shut_down)
+
+    # Questions to one member.
+
+    def ask(
+        self,
+        member: str | None,
+        topic: Topic[Q, A],
+        question: Q,
+        *,
+        timeout: float = TIMEOUT,
+        interval: float = INTERVAL,
+    ) -> "Deferred[A | NoAnswer]":
+        """Ask the plugin of the same name on one member; return its answer, or a `NoAnswer`.
+
+        The question goes straight to the member, which may be this node. It is repeated until an
+        answer comes or `timeout` seconds are over (by default 2): four times after `interval`
+        seconds (0.25), then at four times that interval. Raises ValueError if the question is not
+        of the topic's type, or has more than 1,024 bytes.
+        """
+        return self._topics.ask(member or "", topic, question, timeout=timeout, interval=interval)
+
+    def answer(self, topic: Topic[Q, A], reply: Reply[Q, A]) -> Callable[[], None]:
+        """Answer a topic's questions while the plugin runs; return a function that ends this.
+
+        `reply(member, question)` is called as `later` calls a function, and replaces an earlier one
+        for the topic. It returns the answer, of at most 1,024 bytes, or `NoAnswer.ABSENT` or
+        `NoAnswer.SILENT`. It may be called more than once for one `ask`, because packets get lost.
+        """
+        return self._topics.answer(topic, reply)
+
+    def ask_member(self, member: str, payload: bytes, *, topic: str = "") -> None:
+        """Send bytes as a question to the plugin of the same name on one member.
+
+        Unlike `ask`, this sends one packet, which may get lost, and does not wait. The answer goes
+        to the function that was given to `follow_questions` for this `topic`.
+        """
+        self._agent.ask_member(name_on_the_wire(self.plugin, topic), Question(member, payload))
+
+    def answer_member(self, question: Question, answer: bytes) -> None:
+        """Answer a question that `follow_questions` has delivered, in one packet."""
+        self._agent.answer_member(question, answer)
+
+    def follow_questions(
+        self,
+        asked: Callable[[Question], None],
+        answered: Callable[[Question, bytes | None], None],
+        *,
+        topic: str = "",
+    ) -> Callable[[], None]:
+        """Receive a topic's questions and `ask_member`'s answers; return a function that ends this.
+
+        `asked(question)` gets those of other members, and `answered(question, answer)` this
+        plugin's own. A question has the other `member`'s name and a `payload`. An answer is empty
+        if the member lacks the plugin, and None if it knows no questions.
+        """
+        return self._agent.follow_questions(name_on_the_wire(self.plugin, topic), asked, answered)
+
+    # Work that takes time.
+
+    def in_thread(
+        self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+    ) -> "Deferred[T]":
+        """Run blocking code in a thread; return its result.
+
+        At most four calls of a plugin run at the same time; others wait for their turn.
+        """
+        return self._threads.run(function, *args, **kwargs)
+
+    @property
+    def _sender(self) -> str:
+        return self.plugin
+
+    def run(
+        self,
+        argv: Sequence[str],
+        *,
+        stdin: bytes = b"",
+        env: Mapping[str, str] | None = {},
+        timeout: float | None = 60.0,
+        output_max: int = OUTPUT_MAX,
+        pid_file: str = "",
+    ) -> "Deferred[ProcessResult]":
+        """Run a program in its own process group; return how it ended, whatever its status.
+
+        Args:
+            argv: the program and its arguments.
+            stdin: what the program reads from its standard input, a pipe.
+            env: variables to add to the daemon's environment, which the program gets without those
+                that systemd sets for the daemon.
+            timeout: after this many seconds the whole group gets SIGTERM, and SIGKILL 5 s later;
+                None: never.
+            output_max: how many bytes to keep of the end of stdout and of stderr each.
+            pid_file: fail with BlockingIOError while the last program that was started with this
+                file still runs, even if serfd was restarted meanwhile.
+
+        Fails with OSError if the program cannot be started: FileNotFoundError if it does not exist,
+        PermissionError if it is not executable.
+        """
+        return self._agent.run(
+            argv,
+            stdin=stdin,
+            env={**self._environment, **(env or {})},
+            timeout=None if timeout is None else Seconds(timeout),
+            output_max=output_max,
+            pid_file=pid_file,
+        )
+
+    def running_for(self, pid_file: str, *, adopt: bool = True) -> float | None:
+        """Return for how many seconds the last program with this `pid_file` has been running.
+
+        None if it has ended. It may have been started before a restart or reload. If it has
+        outlived an earlier serfd, this serfd ends it at its timeout, unless `adopt` is false.
+        """
+        return self._agent.running_for(pid_file, adopt=adopt)
+
+    @cached_property
+    def _environment(self) -> Mapping[str, str]:
+        """The daemon's environment as programs get it."""
+        return inherited_environment()
+
+    def sleep(self, seconds: float) -> "Deferred[None]":
+        """Wait: `await agent.sleep(5)`. The daemon and all other plugins continue meanwhile."""
+        slept = deferLater(self._agent.reactor, seconds, lambda: None)
+        if_unawaited(slept, self._agent.reactor, self._warn_of_sleep)
+        return slept
+
+    def _warn_of_sleep(self) -> None:
+        if not self._has_warned_of_sleep:
+            self._has_warned_of_sleep = True
+            self.logger.warning("agent.sleep() was never awaited, so the plugin has not waited")
+
+    def later(
+        self, delay: float, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs
+    ) -> Callable[[], None]:
+        """Call a function once, after `delay` seconds; return a function that cancels the call.
+
+        The function is called like a hook: it may be plain, a coroutine, or return a Deferred, and
+        has `hook_timeout`; an exception is logged and counted. The delay starts with the
+        plugin, and nothing is called after the plugin has stopped.
+        """
+        return self._subscriptions.timer(delay, _step(function, args, kwargs), is_repeated=False)
+
+    def every(
+        self, interval: float, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs
+    ) -> Callable[[], None]:
+        """Call a function repeatedly, each time as `later` does.
+
+        Each call comes `interval` seconds after the end of the one before. After three failures in
+        a row, or a failure after an hour without success, `serfctl status` lists a problem until a
+        call succeeds. Raises ValueError if `interval` is not longer than 0.
+        """
+        if interval <= 0:
+            raise ValueError(f"an interval of {interval:g} s, expected more than 0")
+        return self._subscriptions.timer(interval, _step(function, args, kwargs), is_repeated=True)
+
+    def failed(self, why: str) -> None:
+        """Report an error though no hook raised an exception.
+
+        It is counted and shown in `serfctl plugins` like an exception of a hook. It is not logged,
+        and does not make the plugin rest.
+        """
+        caller = self._subscriptions.caller
+        if caller is not None:
+            caller.failed(why)
+
+    def hand_over(self, value: object) -> None:
+        """In `stop`: pass a value, of built-in or serfd's types, to this plugin's replacement."""
+        self._agent.hand_over(self.plugin, value)
+
+    def take_over(self) -> Any:
+        """In `start`: return what the plugin that this one replaces has handed over, or None."""
+        return self._agent.take_over(self.plugin)
+
+    # Files and sockets.
+
+    @property
+    def state_dir(self) -> Path:
+        """The plugin's own directory, for what must survive a restart; created at its first use.
+
+        Raises ConfigError if the daemon's `state_dir` is not set, or cannot be used.
+        """
+        if self._state_root is None:
+            raise ConfigError(
+                f"plugin {self.plugin!r} keeps files: set state_dir in serfd's configuration"
+            )
+        own = self._state_root / self.plugin
+        try:
+            if not own.is_dir():  # on a frozen disk, mkdir waits even if the directory exists
+                own.mkdir(mode=0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            why = f"{error.strerror}{permission_hint(error)}"
+            raise ConfigError(f"state_dir: cannot make {own}: {why}") from None
+        return own
+
+    def listen(
+        self,
+        where: str,
+        factory: IProtocolFactory,
+        *,
+        mode: int | None = 0o600,
+        group: str = "",
+        tls: TlsFiles | None = None,
+    ) -> OpenPort:
+        """Accept connections for a Twisted protocol factory, until the plugin has stopped.
+
+        If a reload replaces the plugin, clients wait for the new one instead of being refused.
+
+        Args:
+            where: `127.0.0.1:7380`, `[::1]:7380`, or `unix:/run/serfd/http.sock`. Port 0 lets the
+                system choose one; the result's `address` names it.
+            factory: builds a protocol for each connection. An exception in one of its methods is
+                logged and counted like one of a hook, and closes the connection.
+            mode: the mode of a unix socket's file.
+            group: the name of that file's group; if empty, this process's group.
+            tls: certificate and key; without them, connections are not encrypted. A reload of the
+                daemon reads the files again.
+
+        Raises ConfigError if the address is invalid or not available, or a file of `tls` unusable.
+        """
+        mode = 0o600 if mode is None else mode
+        return self._ports.listen(where, factory, mode=mode, group=group, tls=tls)
+
+    def listen_udp(self, where: str, received: Received) -> OpenPort:
+        """Receive datagrams, until the plugin has stopped.
+
+        `received(data, source)` is called for each datagram; the result's `send(data, to)` sends
+        one. The rest is as in `listen`.
+        """
+        return self._ports.listen_udp(where, received)
+
+    @property
+    def reactor(self) -> Any:
+        """Twisted's reactor, for plugins that connect to other programs."""
+        return self._agent.reactor
+
+    ask_plugin: "Callable[[str, HttpRequest], Deferred[HttpAnswer | None]]"
+    """Passes a request to the `http_request` hook of the named plugin; no rights are checked."""
+
+    as_task: "Callable[[Any], Deferred[Any]]" = staticmethod(Deferred.fromCoroutine)
+    """Starts a coroutine as `Deferred.fromCoroutine` does, but so that it may use asyncio."""
+
+    def follow_services(
+        self, listener: Callable[[ServiceEvent], None], *, updates: bool = False
+    ) -> Callable[[], None]:
+        """Call `listener` at once when service instances change; return a function that ends this.
+
+        Unlike the hook `service_changed`, the listener bypasses the mailbox, so it must not wait.
+        With `updates`, the listener instead gets the instances that have another address, port,
+        tag, weight or metadata.
+        """
+        return self._while_running(
+            lambda: self._agent.service_changes.follow(listener, updates=updates)
+        )
+
+    # For the plugin's host, and for other parts of `serfd.hooks`.
+
+    def follow(self, listener: Callable[[Event], None]) -> Callable[[], None]:
+        """Call `listener` with each event while the plugin runs, before it waits in the mailbox.
+
+        Return a function that ends the calls.
+        """
+        return self._while_running(lambda: self._agent.subscribe(listener))
+
+    def report_unfinished(self, work: Callable[[], str]) -> Callable[[], None]:
+        """Make the testing kit wait while `work()` returns text; return a function to end it."""
+
+        def begin() -> Callable[[], None]:
+            self._unfinished.append(work)
+            return partial(self._unfinished.remove, work)
+
+        return self._while_running(begin)
+
+    def unfinished(self) -> str:
+        """Describe work that the plugin is still doing outside of hooks; empty if there is none."""
+        return next(filter(None, (work() for work in self._unfinished)), "")
+
+    def shared(self, kind: type[T]) -> T:
+        """Return the one instance of a class that this node's plugins in this process share."""
+        instances = self._agent.shared_by_plugins
+        if kind not in instances:
+            instances[kind] = kind()
+        instance: T = instances[kind]
+        return instance
+
+    def at_stop(self, function: Callable[[], None]) -> Callable[[], None]:
+        """Call `function` when the plugin stops; return a function that calls it earlier."""
+        return self._while_running(lambda: function)
+
+    def _while_running(self, begin: Callable[[], Callable[[], None]]) -> Callable[[], None]:
+        """Call `begin` once the plugin runs, and its result at the stop; return what ends it."""
+        return self._subscriptions.add(begin)
+
+    def _caller_of(
+        self, function: Callable[[Watch], object], watch: Watch
+    ) -> "tuple[Callable[[], Deferred[object]], Callable[[], None]]":
+        """Return what calls a watch's function like a hook, with retries, and what ends those."""
+        retries = retries_of(self, watch.report_change)
+        attempt = retries.around(wraps(function)(lambda: function(watch)))
+
+        def call() -> "Deferred[object]":
+            assert self._subscriptions.caller is not None
+            return self._subscriptions.caller.call(attempt)
+
+        return call, retries.end
+
+    def use_ports(self, ports: PluginPorts) -> None:
+        """Set the object through which `listen` and `listen_udp` open this plugin's ports."""
+        self._ports = ports
+
+    def serve(self, caller: Caller | None) -> None:
+        """Start the plugin's timers, listeners, log followers and answers to other members.
+
+        `caller` runs the plugin's function for each of them. With None, all of them stop but the
+        answers, which go on until `end_answers`.
+        """
+        self._subscriptions.serve(caller)
+        if caller is not None:
+            self._topics.serve(caller)
+            # From now on, a member that asks about a topic without an answer is told that it is
+            # absent. The host cannot decide when: a plugin's own process begins to answer later.
+            self._agent.set_starting(self.plugin, is_starting=False)
+
+    def end_answers(self) -> None:
+        """Stop answering other members' questions to this plugin, because it has stopped."""
+        self._topics.serve(None)
+
+
+def retries_of(agent: CorePluginAgent, call_again: Callable[[], object]) -> Retries:
+    """Return the `Retries` for one of a plugin's functions; `call_again` repeats the call."""
+    # This is no method of the agent, because that would make it part of the plugin API.
+    return Retries(Timer.in_plugin(agent, call_again), Failures(agent._subscriptions))
+
+
+@dataclass(frozen=True)
+class TimedCall:
+    """The step of a timer of `later` or `every`."""
+
+    function: "partial[object]"
+
+    def __call__(self, caller: Caller) -> Deferred[object]:
+        """Call the function as a hook is called."""
+        return caller.call(self.function)
+
+
+def _step(function: Callable[..., object], args: Any, kwargs: Any) -> Step:
+    """Bind the arguments to a function, which keeps its name for the log."""
+    bound = partial(function, *args, **kwargs)
+    bound.__dict__["__name__"] = getattr(function, "__name__", None) or repr(function)
+    return TimedCall(bound)
+
+
+@checks_arguments
+class PluginMetrics:
+    """A plugin's own metrics; in the daemon's metrics their names begin with `plugins.NAME.`."""
+
+    def __init__(self, metrics: Metrics, plugin: str) -> None:
+        self._metrics = metrics
+        self._prefix = f"plugins.{plugin}."
+
+    def count(self, name: str, by: float = 1) -> None:
+        """Add `by` to a counter."""
+        self._metrics.count(self._prefix + name, by)
+
+    def gauge(self, name: str, value: float) -> None:
+        """Set a gauge."""
+        self._metrics.gauge(self._prefix + name, value)
+
+    def sample(
+        self, name: str, value: float, *, unit: str = "seconds", bounds: Sequence[float] = ()
+    ) -> None:
+        """Record one observation in a histogram.
+
+        `unit` is `seconds`, `bytes` or empty, for a plain number. `bounds` are the upper bounds of
+        the buckets, ascending; by default they depend on the unit. The first call decides both.
+        """
+        if not bounds and unit not in BOUNDS:
+            raise ValueError(f"unit is {unit!r}, expected 'seconds', 'bytes' or '', or else bounds")
+        self._metrics.sample(self._prefix + name, value, unit=cast(Unit, unit), bounds=bounds)
+
+    def all(self) -> Metrics:
+        """Return the metrics of the daemon and of all plugins, to be read only.
+
+        `METRICS` describes them. Those of the process, `runtime.`, are measured now.
+        """
+        measure_process(self._metrics)
+        return self._metrics
+
+
+class PluginThreads:
+    """Runs blocking functions of one plugin in threads; if too many are running, others wait."""
+
+    def __init__(self, agent: "Agent", plugin: str) -> None:
+        self._agent = agent
+        self._plugin = plugin
+        self._pool = pool_of(plugin)
+        self._free_threads = DeferredSemaphore(THREADS_MAX)
+        self.begun = 0
+        """How many functions have started, which is also the number of the next one."""
+        self._running: dict[int, list[Callable[[], None]]] = {}
+        """By the number of each running function, the listeners for its end."""
+
+    def outlive_hook(self, first: int) -> None:
+        """Note that a hook for members has failed, while functions that it has started still run.
+
+        `first` is what `begun` was when the hook was called.
+        """
+        # Such a function may still have its effect. With the option `resync_members`, the plugin's
+        # `Resync` tracks what the plugin has handled, so it is told when each of them ends.
+        late = [listeners for number, listeners in self._running.items() if number >= first]
+        resync = self._agent.resync_of(self._plugin) if late else None
+        ended = None if resync is None else resync.leaves_work()
+        if ended is not None:
+            for listeners in late:
+                listeners.append(ended)
+
+    def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> "Deferred[T]":
+        """Run a function as soon as a thread is free, and return its result.
+
+        Cancelling discards the result. A function that has started keeps its thread until it
+        returns.
+        """
+
+        def start(_: object) -> "Deferred[T]":
+            result: Deferred[T] = Deferred()
+            number, self.begun = self.begun, self.begun + 1
+            self._running[number] = []
+            running = self._agent.threads.run(self._pool, function, *args, **kwargs)
+            _ = running.addBoth(release, number).chainDeferred(result)
+            return result
+
+        def release(outcome: T, number: int) -> T:
+            for listener in self._running.pop(number):
+                listener()
+            self._free_threads.release()
+            return outcome
+
+        return self._free_threads.acquire().addCallback(start)

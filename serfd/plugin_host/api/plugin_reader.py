@@ -1,0 +1,106 @@
+"""`PluginReader`: runs a plugin's function for each change that a drain waits for.
+
+The daemon's `Readers` hands each change to this class as a numbered job, and gets the outcome back.
+The class lives in the plugin's process.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from inspect import isawaitable
+from logging import Logger
+from typing import TYPE_CHECKING, Any, Protocol
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from serfd.base.text import error_text
+from serfd.config.redaction import redacted
+from serfd.features.services.drain.drain_state import MaintenanceChange
+from serfd.protocol.wire.drain_messages import Apply, Outcome
+
+if TYPE_CHECKING:
+    from serfd.features.services.drain.readers import Readers
+
+RETRY = 1.0
+"""Seconds until a function that has raised an exception is called again."""
+
+
+class _Agent(Protocol):
+    """What a reader uses of `PluginAgent`."""
+
+    plugin: str
+    logger: Logger
+    as_task: "Callable[[Any], Deferred[Any]]"
+
+    def sleep(self, seconds: float) -> "Deferred[None]": ...
+
+    def failed(self, why: str) -> None: ...
+
+
+class PluginReader:
+    """A reader that a plugin has added with `add_reader`; `apply` is the plugin's function."""
+
+    def __init__(
+        self,
+        agent: _Agent,
+        readers: "Readers",
+        apply: Callable[[MaintenanceChange], Awaitable[object] | None],
+        service: str,
+    ) -> None:
+        """Attach to `readers`, until `stop`."""
+        self._agent = agent
+        self._readers = readers
+        self._apply = apply
+        self._running: dict[int, Deferred[None]] = {}
+        self._detach = readers.attach(agent.plugin, service, self._asked)
+
+    def stop(self) -> None:
+        """Detach, and cancel the calls that are running."""
+        self._detach()
+        while self._running:
+            self._running.popitem()[1].cancel()
+
+    def _asked(self, job: int, member: str, request: Apply | None) -> None:
+        """Begin a job for a change of `member`; without a request, cancel that job."""
+        if request is None:
+            running = self._running.pop(job, None)
+            if running is not None:
+                running.cancel()
+            return
+        change = MaintenanceChange(
+            member,
+            # The instance's id, or "" if the whole member has changed.
+            request.instance,
+            partial(self._explain, job),
+            is_withdrawn=request.is_withdrawn,
+            # With this, the plugin declares that its readers on other members wait for the same
+            # work. If this node fails during the drain, their confirmation then counts for it.
+            share=lambda name: self._readers.share(job, name),
+        )
+        self._running[job] = running = self._agent.as_task(self._run(job, change))
+        _ = running.addErrback(lambda failure: failure.trap(CancelledError, asyncio.CancelledError))
+
+    async def _run(self, job: int, change: MaintenanceChange) -> None:
+        """Call the plugin's function until it succeeds, and then report the job as applied."""
+        has_failed = False
+        while True:
+            try:
+                result = self._apply(change)
+                if isawaitable(result):
+                    await result
+                break
+            except CancelledError:
+                raise
+            except Exception as error:
+                if not has_failed:
+                    self._agent.logger.exception("Applying a change of %s failed", change.member)
+                    self._agent.failed(error_text(error))
+                has_failed = True
+                change.explain(redacted(error_text(error)))
+            await self._agent.sleep(RETRY)
+        self._readers.report(job, Outcome.APPLIED, "")
+
+    def _explain(self, job: int, why: str, is_stuck: bool) -> None:  # noqa: FBT001 - a callback
+        # This is behind `change.explain`, and tells the drain why the job is not applied yet. A
+        # stuck reader keeps its old list on purpose, so a forced drain does not wait for it.
+        self._readers.report(job, Outcome.STUCK if is_stuck else Outcome.PENDING, why)

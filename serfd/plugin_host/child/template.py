@@ -1,0 +1,199 @@
+"""`Template`: imports serfd once, and forks the processes of the plugins that are loaded together.
+
+The template is the child's program, paused after its imports. It has one thread, and neither a
+reactor nor any plugin's code. So the modules that it imports must keep no pid, random value or
+descriptor. Its forks go on sharing their memory after it has ended.
+
+It forks twice while the daemon is a subreaper. The daemon is then the parent of each fork, and
+learns its exit status as it does that of a fresh interpreter.
+"""
+
+import os
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+
+from serfd.system.subprocesses.command_line import write_command_line
+from serfd.system.subprocesses.own_files import keep_from_forks
+from serfd.system.subprocesses.process import inherited_environment
+
+START_TIME = 30.0
+FORK_TIME = 10.0
+"""Seconds for the template's imports, and for one fork."""
+
+_START = (
+    "import os, sys; sys.path[:] = os.environ.pop('SERFD_PATH').split(os.pathsep); "
+    "from serfd.system.net.lazy_imports import run_lean; run_lean('serfd.plugin_host.child.main')"
+)
+_NAME_MAX = 255
+"""Bytes of a plugin's name that a fork can show."""
+_FILES_MAX = 4
+_ROOM = " " * (_NAME_MAX + 8 * _FILES_MAX)
+"""An argument that makes room for the command line of a fork."""
+_SET_SUBREAPER = 36
+_GET_SUBREAPER = 37
+"""Options of prctl(2)."""
+
+
+def start_fresh(role: str, name: str, files: Sequence[int]) -> "subprocess.Popen[bytes]":
+    """Start the child's program in a new interpreter and session, with `files`. Raises OSError."""
+    flags = ["-I"] if sys.flags.isolated else []
+    if sys.flags.utf8_mode:
+        flags.append("-Xutf8")
+    return subprocess.Popen(
+        [sys.executable, *flags, "-uc", _START, *_arguments(role, name, files)],
+        env=inherited_environment() | {"SERFD_PATH": os.pathsep.join(sys.path)},
+        stdin=subprocess.DEVNULL,
+        pass_fds=files,
+        start_new_session=True,
+    )
+
+
+def _arguments(role: str, name: str, files: Sequence[int]) -> list[str]:
+    return [role, name, ",".join(map(str, files))]
+
+
+class Fork:
+    """What `ChildProcess` uses of `Popen`, for a process that the daemon has adopted."""
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self.returncode: int | None = None
+
+    def poll(self) -> int | None:
+        """Return the exit status, or None while the process runs."""
+        if self.returncode is None:
+            try:
+                pid, status = os.waitpid(self.pid, os.WNOHANG)
+            except ChildProcessError:  # other code has reaped it
+                pid, status = self.pid, 0
+            if pid:
+                self.returncode = os.waitstatus_to_exitcode(status)
+        return self.returncode
+
+    def wait(self, timeout: float) -> None:
+        """Wait for the end, for at most `timeout` seconds."""
+        deadline = time.monotonic() + timeout
+        while self.poll() is None and time.monotonic() < deadline:
+            time.sleep(0.001)  # noqa: TID251 - as `Popen.wait` does
+
+    def send_signal(self, number: int) -> None:
+        """Signal the process, unless it has ended."""
+        if self.poll() is None:
+            os.kill(self.pid, number)
+
+
+class Template:
+    """The daemon's side. If the template fails in any way, `fork` returns None from then on."""
+
+    def __init__(self) -> None:
+        """Start the template. Raises OSError."""
+        self._link, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        self._can_fork = False
+        keep_from_forks(self._link.fileno())
+        with theirs:
+            try:
+                self._process = start_fresh("template", _ROOM, [theirs.fileno()])
+            except OSError:
+                self._link.close()
+                raise
+
+    def wait_until_ready(self) -> None:
+        """Block until the template has done its imports. Any thread may call this."""
+        with suppress(OSError):
+            self._link.settimeout(START_TIME)
+            self._can_fork = bool(self._link.recv(1))
+            self._link.settimeout(FORK_TIME)
+
+    def fork(self, name: str, files: Sequence[int]) -> Fork | None:
+        """Return a new process that has `files`; None if a fresh interpreter is needed.
+
+        Raises OSError if a fork may have got the files, but has not reported in time.
+        """
+        request = os.fsencode(name)
+        if not self._can_fork or len(request) > _NAME_MAX or self._process.poll() is not None:
+            return None
+        self._can_fork = False
+        with _adopting_orphans() as is_adopting:
+            if not is_adopting:
+                return None
+            socket.send_fds(self._link, [request], files)
+            pid = self._link.recv(32)
+        if not pid:
+            raise OSError("the template could not fork")
+        self._can_fork = True
+        return Fork(int(pid))
+
+    def close(self) -> None:
+        """End the template, but none of its forks."""
+        self._can_fork = False
+        self._process.kill()
+        self._process.wait()
+        self._link.close()
+
+
+@contextmanager
+def _adopting_orphans() -> Iterator[bool]:
+    """Make this process a subreaper in the block; yield whether that has worked."""
+    try:
+        import ctypes  # which a plugin's process is spared
+    except ImportError:
+        yield False
+        return
+    prctl = ctypes.CDLL(None).prctl
+    unused = [ctypes.c_ulong(0)] * 3
+    before = ctypes.c_int()
+    prctl(_GET_SUBREAPER, ctypes.byref(before), *unused)
+    try:
+        yield prctl(_SET_SUBREAPER, ctypes.c_ulong(1), *unused) == 0
+    finally:
+        prctl(_SET_SUBREAPER, ctypes.c_ulong(before.value), *unused)
+
+
+def serve() -> None:
+    """Be the template. This returns only in a fork, with the arguments of a fresh interpreter."""
+    with suppress(OSError), socket.socket(fileno=int(sys.argv[-1])) as link:
+        if len(os.listdir("/proc/self/task")) > 1:  # `sitecustomize` has started a thread
+            os._exit(0)
+        link.send(b"r")
+        while True:
+            name, files, _, _ = socket.recv_fds(link, _NAME_MAX, _FILES_MAX)
+            if not files:
+                break
+            pid = _fork_orphan()
+            if pid is None:
+                _take_arguments(_arguments("plugin", os.fsdecode(name), files))
+                return
+            if not pid:
+                break
+            for descriptor in files:
+                os.close(descriptor)
+            link.send(pid)
+    os._exit(0)
+
+
+def _fork_orphan() -> bytes | None:
+    """Return None in the new process; here its id, once it leads a session and is adopted."""
+    reader, writer = os.pipe()
+    with os.fdopen(reader, "rb", 0) as reading, os.fdopen(writer, "wb", 0) as writing:
+        middle = os.fork()
+        if middle:
+            writing.close()
+            os.waitpid(middle, 0)
+            return reading.read(32)
+        if os.fork():
+            os._exit(0)
+        os.setsid()
+        writing.write(b"%d" % os.getpid())
+    return None
+
+
+def _take_arguments(words: list[str]) -> None:
+    """Replace the template's arguments, also in what `ps` shows."""
+    sys.argv[-len(words) :] = words
+    sys.orig_argv[-len(words) :] = words
+    with suppress(OSError):
+        write_command_line(os.fsencode("\0".join([*sys.orig_argv, ""])))

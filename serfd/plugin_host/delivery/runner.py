@@ -1,0 +1,384 @@
+"""`PluginRunner`: takes one plugin through its states, from `start` to `stop`.
+
+Its `Deliveries` gives the plugin its events, and its `FailurePolicy` says what follows a failure.
+Queries, HTTP requests and timers do not wait in the mailbox.
+"""
+
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred, TimeoutError, succeed
+from twisted.internet.task import deferLater
+
+from serfd.agent.agent import Agent
+from serfd.agent.mailbox import Mailbox
+from serfd.agent.plugin_stats import PluginStats
+from serfd.base.metrics import Metrics
+from serfd.config.durations import Seconds
+from serfd.plugin_host.delivery.deliveries import Deliveries, DeliveryParts
+from serfd.plugin_host.delivery.failure_policy import REST, FailurePolicy
+from serfd.plugin_host.delivery.logbook import Logbook
+from serfd.plugin_host.delivery.plugin_state import NEXT, RUNNING, SHOWN, PluginState
+from serfd.plugin_host.delivery.script_link import ScriptLink, is_blind
+from serfd.plugin_host.hook_caller import HookCaller, Runtime
+from serfd.plugin_host.hook_calls import START, STOP, HookCall, HookResult, Outcome, Tally
+from serfd.plugin_host.loading.building import LoadedPlugin
+from serfd.system.net.timer import Timer
+
+if TYPE_CHECKING:  # imported only by a daemon that has such plugins
+    from serfd.plugin_host.child.caller import ChildCaller
+
+STALL_SHOWN = 300.0
+"""Seconds after a plugin has blocked the daemon for which that is still shown as a problem."""
+
+log = logging.getLogger("serfd.hooks.runner")
+
+
+class PluginRunner:
+    """Starts one plugin, restarts it after a failure, gives it new settings, and stops it."""
+
+    def __init__(
+        self,
+        plugin: LoadedPlugin,
+        mailbox: Mailbox,
+        logbook: Logbook,
+        metrics: Metrics,
+        runtime: Runtime,
+        hook_timeout: Seconds,
+        make_deliveries: Callable[[DeliveryParts], Deliveries],
+    ) -> None:
+        """Set up the runner; a hook gets `hook_timeout` seconds unless the plugin sets its own."""
+        self.plugin = plugin
+        self.clock = runtime.clock
+        self.hook_timeout = plugin.agent.hook_timeout = plugin.options.hook_timeout or hook_timeout
+        self.state = PluginState.LOADED
+        self._tally = Tally(plugin.name, metrics, self._note_loss)
+        self._tally.last_error = "; ".join(plugin.warnings)
+        self._policy = FailurePolicy(
+            plugin.name, event_retries=plugin.options.event_retries, hook_timeout=self.hook_timeout
+        )
+        self._restart = Timer(self.clock, self.start)
+        self._drained = Deferred[None]()
+        """Fires when the stopping plugin has handled its waiting events, or its time is up."""
+        self._settings_taken = Deferred[None]()
+        """Fires when the next call of `reload` has ended, or the plugin turns out not to run."""
+        self._held_queries: list[Deferred[None]] | None = None
+        """While the plugin `is_awaited`: the queries that wait for its start."""
+        self._admit_absence: Callable[[], None] = lambda: None
+        """Lets the node tell other members that the plugin is absent, if its start fails."""
+        plugin.agent._script_link = lambda: self._scripts
+        self._caller = caller = self._make_caller(runtime)
+        parts = DeliveryParts(
+            plugin=plugin,
+            mailbox=mailbox,
+            logbook=logbook,
+            caller=caller,
+            policy=self._policy,
+            tally=self._tally,
+            clock=self.clock,
+            state=lambda: self.state,
+            changed=self._check_drained,
+        )
+        self.deliveries = make_deliveries(parts)
+        self._call = self.deliveries.call
+        # The plugins `script` and `webhook` can queue their work and return. Through this link they
+        # report how much of it waits or has failed.
+        self._scripts: ScriptLink = ScriptLink(self.deliveries, parts)
+        logbook.is_blind = is_blind(plugin)
+
+    def _make_caller(self, runtime: Runtime) -> "HookCaller | ChildCaller":
+        if self.plugin.child is None:
+            return HookCaller(self.plugin, runtime, self._tally, self._check_drained)
+        from serfd.plugin_host.child.caller import ChildCaller
+
+        return ChildCaller(self.plugin, runtime, self._tally, self._check_drained, self._crashed)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether one of the plugin's hooks is under way, or is about to be called."""
+        return self.deliveries.is_due or self._caller.is_busy
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether a reload must replace the plugin, because its `start` or `reload` has failed."""
+        return self.state in (PluginState.START_FAILED, PluginState.MISCONFIGURED)
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether queries wait for the plugin, because `hide_absence` is in effect."""
+        return self._held_queries is not None
+
+    @property
+    def since_stall(self) -> float | None:
+        """Seconds since the plugin last blocked the daemon; None if it has not done so lately."""
+        seconds = self.clock.seconds() - self._tally.stalled_at
+        return seconds if self._tally.stalls and seconds < STALL_SHOWN else None
+
+    @property
+    def lost_events(self) -> list[str]:
+        """A note for each hook that has lost an event, and has not succeeded since."""
+        return list(self._policy.losses.values())
+
+    def stats(self) -> PluginStats:
+        """Return the plugin's state and counters, as `serfctl plugins` shows them."""
+        is_failing = self._policy.is_failing or self._tally.failing_functions
+        should_run = self.state in (PluginState.STARTING, PluginState.START_FAILED, *RUNNING)
+        child = self.plugin.child
+        mailbox = self.deliveries.mailbox
+        return PluginStats(
+            name=self.plugin.name,
+            state="failing" if is_failing else SHOWN[self.state],
+            source=self.plugin.source,
+            durable=self.plugin.durable,
+            calls=self._tally.calls,
+            errors=self._tally.errors,
+            timeouts=self._tally.timeouts,
+            merged=mailbox.merged,
+            lost=mailbox.lost + self._tally.dropped,
+            waiting=len(mailbox) + len(self.deliveries.ahead) + self._scripts.waiting,
+            seconds=self._tally.seconds,
+            last_error=self._tally.last_error,
+            stalls=self._tally.stalls,
+            stalled_hook=self._tally.stalled_hook,
+            is_stalling=self.since_stall is not None,
+            own_process=child is not None,
+            pid=0 if child is None else child.pid,
+            restarts=self._tally.restarts,
+            set_aside=self._tally.set_aside,
+            is_bundled=self.plugin.is_bundled,
+            outage=self._policy.outage(self.clock.seconds()) if should_run else "",
+            held_up_by=self.deliveries.hold_up.hook,
+            hook_error="; ".join(filter(None, dict.fromkeys(self.deliveries.errors))),
+            hooks=tuple(self.plugin.hooks),
+            once=self.plugin.options.once,
+        )
+
+    # Calls that do not wait for events.
+
+    def ask(self, call: HookCall, limit: float) -> Deferred[bytes | None]:
+        """Pass a query to the plugin immediately, and return its answer within `limit` seconds.
+
+        The answer is None if the plugin has none, does not run, or rests after failures.
+        """
+        if self.state not in RUNNING or self.clock.seconds() < self._policy.queried_again_at:
+            return succeed(None)
+
+        def answered(result: HookResult) -> bytes | None:
+            now = self.clock.seconds()
+            self._policy.query_ended(call.hook, result, self._tally.last_error, now)
+            self._check_drained()
+            answer: bytes | None = result.answer
+            return answer
+
+        return self._call(call, limit).addCallback(answered)
+
+    async def await_start(self, limit: float) -> None:
+        """Wait until `is_awaited` is false, even if the plugin then fails; at most `limit` s."""
+        held = self._held_queries
+        if held is None:
+            return
+        started = Deferred[None](held.remove)
+        held.append(started)
+        with suppress(TimeoutError):
+            await started.addTimeout(max(0.0, limit), self.clock)
+        await deferLater(self.clock, 0)  # lets the start finish
+
+    def request(self, call: HookCall, limit: float) -> Deferred[HookResult]:
+        """Call a hook of a running plugin immediately. The result is `FAILED` in other states."""
+        if self.state not in RUNNING:
+            return succeed(HookResult(Outcome.FAILED))
+
+        def answered(result: HookResult) -> HookResult:
+            self._check_drained()
+            return result
+
+        return self._call(call, limit).addCallback(answered)
+
+    def failed(self, why: str) -> None:
+        """Count an error that the plugin reports itself, and show it as the plugin's last error."""
+        self._tally.failed(why)
+
+    def read_certificates(self) -> None:
+        """Read the TLS certificates of the plugin's ports again, for use in new connections."""
+        self._caller.read_certificates()
+
+    # The plugin's life.
+
+    def hide_absence(self, node: Agent) -> None:
+        """Hide from other members that the plugin does not run, until its first start has ended.
+
+        Their queries wait for that. Their questions get no answer, and so are repeated.
+        """
+        self._held_queries = []
+        node.set_starting(self.plugin.name, is_starting=True)
+        self._admit_absence = partial(node.set_starting, self.plugin.name, is_starting=False)
+
+    def start(self) -> Deferred[None]:
+        """Call the plugin's `start` hook; fires when it has ended. A failed start is retried."""
+        self._enter(PluginState.STARTING)
+        return self._call(START, self.hook_timeout).addCallback(self._started)
+
+    def take_settings(self, plugin: LoadedPlugin) -> Deferred[None]:
+        """Pass new settings to the hook `reload` before the next event; fires when it has ended.
+
+        A plugin that is not started yet gets them after its start. The Deferred does not wait for
+        that if the start fails.
+        """
+        self.plugin = plugin
+        self.deliveries.interpose(self._reload)
+        return succeed(None) if self.state is PluginState.START_FAILED else self._settings_taken
+
+    def drain(self, limit: float) -> Deferred[None]:
+        """Before a stop, let the plugin finish its running hooks and handle its waiting events.
+
+        Fires when that is done, or after `limit` seconds.
+        """
+        self._caller.serve(runs=False)
+        match self.state:
+            case PluginState.STARTING:
+                self._enter(PluginState.STOPPING_EARLY)
+            case PluginState.RUNNING | PluginState.MISCONFIGURED:
+                self._enter(PluginState.DRAINING)
+            case _:
+                # No instance runs or is starting, so nothing could handle the events.
+                self._enter(PluginState.STOPPED)
+                self._give_up()
+                return self._drained
+        deadline = Timer(self.clock, self._give_up)
+        deadline.set(limit)
+        # After a restart, a stored mailbox may still be waiting for the list of members.
+        self.deliveries.mailbox.end_wait()
+        self.deliveries.schedule()
+        self._check_drained()
+        return self._drained.addCallback(lambda _: deadline.cancel())
+
+    def stop(self, limit: float) -> Deferred[None]:
+        """After `drain`, call the plugin's `stop` hook, and release its mailbox and resources.
+
+        The hook gets `limit` seconds, and is called only if the plugin's `start` succeeded.
+        """
+        deadline = self.clock.seconds() + limit
+
+        def release(_: None = None) -> Deferred[None]:
+            self.deliveries.plugin_stopped()
+            closed = self.deliveries.mailbox.close()
+            left = max(0.0, deadline - self.clock.seconds())
+            return self._caller.release(left, for_good=True).addCallback(lambda _: closed)
+
+        if self.state is PluginState.STOPPED:
+            return release()
+        self._enter(PluginState.STOPPING)
+        stopped = self._call(STOP, limit).addCallback(lambda _: self._enter(PluginState.STOPPED))
+        return stopped.addCallback(release)
+
+    # The steps.
+
+    def _enter(self, state: PluginState) -> None:
+        assert state in NEXT[self.state], f"{self.state} → {state}"
+        self.state = state
+        # Any other state means that the start has ended or been called off: held queries go on.
+        if state is not PluginState.STARTING:
+            held, self._held_queries = self._held_queries or [], None
+            for waiter in held:
+                waiter.callback(None)
+
+    def _started(self, result: HookResult) -> None:
+        """Enter the state that follows the hook `start`; after a failure, plan the next attempt."""
+        is_started = result.outcome is Outcome.DONE
+        if is_started:
+            self.deliveries.plugin_started()
+        # `drain` was called during the start. A plugin that has started still gets its events.
+        if self.state is PluginState.STOPPING_EARLY:
+            self._enter(PluginState.DRAINING if is_started else PluginState.STOPPED)
+            if is_started:
+                self.deliveries.schedule()
+                self._check_drained()
+            else:
+                self._give_up()
+        elif is_started:
+            self._enter(PluginState.RUNNING)
+            self._policy.started(self.clock.seconds())
+            self._caller.serve(runs=True)
+            self.deliveries.schedule()
+        else:
+            # Release what the failed start has left, within the shortest pause before the next one.
+            _ = self._caller.release(REST.first, for_good=False)
+            self._start_later(self._policy.start_failed(), "start failed, next attempt")
+
+    def _note_loss(self) -> None:
+        """Keep a note, for `lost_events`, of the error that has just cost the plugin an event."""
+        if self.deliveries.has_given_up:  # the events are lost to the stop, not to an error
+            return
+        when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.plugin.agent.wall_clock()))
+        where = f" in {self._tally.last_place}" if self._tally.last_place else ""
+        self._policy.event_lost(
+            f"plugin {self.plugin.name} lost an event at {when}. "
+            f"Error{where}: {self._tally.last_error}"
+        )
+
+    def _crashed(self) -> None:
+        """Handle a crash of the plugin's own process: restart it, unless it is stopping."""
+        # The runs that were queued in that process are gone; their events are delivered again.
+        self._scripts.count_runs(added=-self._scripts.waiting, dropped=0)
+        if self.state is PluginState.DRAINING:
+            self._give_up()
+        elif self.state in RUNNING:
+            self.deliveries.process_ended()
+            self._start_later(self._policy.crashed(self.clock.seconds()), "starting a new process")
+
+    def _start_later(self, rest: float, what: str) -> None:
+        # This state also follows a crash: it means that the plugin waits for another start.
+        self._enter(PluginState.START_FAILED)
+        self._admit_absence()
+        log.error("plugin %s: %s in %g s", self.plugin.name, what, rest)
+        self._restart.set(rest)
+        self._pop_settings_taken().callback(None)
+
+    def _pop_settings_taken(self) -> Deferred[None]:
+        taken, self._settings_taken = self._settings_taken, Deferred()
+        return taken
+
+    def _reload(self) -> None:
+        taken = self._pop_settings_taken()
+        self._caller.take_settings(self.plugin)
+        _ = self._call(HookCall("reload"), self.hook_timeout).addCallback(self._reloaded, taken)
+
+    def _reloaded(self, result: HookResult, taken: Deferred[None]) -> None:
+        if result.outcome is Outcome.DONE:
+            log.info("plugin %s: has taken its new settings", self.plugin.name)
+        else:
+            if self.state is PluginState.RUNNING:
+                self._enter(PluginState.MISCONFIGURED)
+            log.error(
+                "plugin %s: reload failed, it may still use its old settings; the next reload of "
+                "serfd replaces it",
+                self.plugin.name,
+            )
+        self.deliveries.resume()
+        taken.callback(None)
+
+    def _check_drained(self) -> None:
+        if (
+            self.state is PluginState.DRAINING
+            and not self._caller.is_busy
+            and self.deliveries.is_drained
+        ):
+            self._enter(PluginState.DRAINED)
+            self._drained.callback(None)
+
+    def _give_up(self) -> None:
+        """End a stopping plugin's time for events: drop what still waits, and cancel its hooks."""
+        if self.deliveries.has_given_up:
+            return
+        self._restart.cancel()
+        self.deliveries.give_up()
+        self._pop_settings_taken().callback(None)
+        if self.state is PluginState.DRAINING:
+            self._enter(PluginState.DRAINED)
+        self._caller.cancel_all()
+        # Only now, so that the plugin's hooks are cancelled before `stop` is called.
+        self._drained.callback(None)

@@ -1,0 +1,98 @@
+"""The scripts of one section that are running, including those that an earlier daemon has left.
+
+A lane runs one script at a time, so its pid file tells the next daemon what to wait for. But only a
+parent learns an exit status, so a shell around the script leaves that in the lane's exit file.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from serfd.agent.mailbox import Delivery, Pending
+from serfd.plugin_host.delivery.logbook_entries import Logged, Occasion
+from serfd.system.subprocesses.pid_file import PidFiles, Program
+
+PID_FILES = {"user": "script.pid", "members": "members.pid"}
+"""By lane."""
+
+# The trap keeps this shell alive while the script ignores SIGTERM. A command line runs in a
+# subshell, where $PPID is the daemon, as in Serf. `1<>` spares the disk a truncation.
+_SHELL = (
+    'trap "exit 143" TERM; exec 3>&2 2>/dev/null; (exec 2>&3 3>&-; {}); '
+    's=$?; echo "$1 $s" 1<>"$2"; exit $s'
+)
+_FOR_LINE = _SHELL.format('eval "set --;$3"')
+_FOR_PROGRAM = _SHELL.format('shift 2; exec "$@"')
+
+
+class ScriptRun(NamedTuple):
+    """One execution of a script. Nobody reports its end, so no report can be lost or late."""
+
+    event: Logged
+    script: str
+    """Its name without secrets; empty if an earlier daemon has started it."""
+    began: float
+    """In seconds since 1970."""
+    find_pid: Callable[[], int | None]
+    """Returns the id of its process and group; 0 while it starts, and None once it has ended."""
+    lane: str
+    event_id: str
+
+
+class Attempt(Struct):
+    """One call of a hook that waits for scripts. Its two texts may come in either order."""
+
+    delivery: Delivery
+    hook_error: str = ""
+    output: str = ""
+    """The error output of the scripts that have failed. Only administrators may see it."""
+
+    @property
+    def error(self) -> str:
+        """The error as `serfctl deliveries` lists it."""
+        error = self.hook_error or "a script has failed"
+        return f"{error}: {self.output}" if self.output else error
+
+
+def left_runs(
+    folder: Path, stored: Iterable[Pending], id_of: Callable[[Logged], str], now: float
+) -> Iterator[ScriptRun]:
+    """Yield the scripts that an earlier daemon has left running in a plugin's `state_dir`."""
+    for lane, name in PID_FILES.items():
+        try:
+            purpose = (folder / name).read_text().split()[4]
+            program = PidFiles().last(str(folder / name))
+        except (OSError, ValueError, IndexError):  # no such file, or not one of `ScriptLink.run`
+            continue
+        if program is not None and program.is_running:
+            began = now - program.age
+            # The mailbox still has the script's event, unless that was skipped or is not stored.
+            events = (event for event in stored if id_of(event) == purpose)
+            event = next(events, Occasion("before-restart", "", began))
+            yield ScriptRun(event, "", began, partial(_pid_of, program), lane, purpose)
+
+
+def _pid_of(program: Program) -> int | None:
+    return program.pid if program.is_running else None
+
+
+def with_exit_file(token: str, file: str, argv: Sequence[str]) -> Sequence[str]:
+    """Return a command that runs `argv`, and then writes the token and the exit status."""
+    head = "/bin/sh", token, file
+    if len(argv) == 3 and tuple(argv[:2]) == ("/bin/sh", "-c"):
+        return "/bin/sh", "-c", _FOR_LINE, *head, argv[2]
+    return "/bin/sh", "-c", _FOR_PROGRAM, *head, *argv
+
+
+def exits_in(folder: Path) -> dict[str, int]:
+    """Return the exit status of each lane's last script, by its token."""
+    exits = {}
+    for lane in PID_FILES:
+        with suppress(OSError, ValueError):
+            token, status = (folder / f"{lane}.exit").read_text().split()[:2]
+            exits[token] = int(status)
+    return exits

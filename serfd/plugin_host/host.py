@@ -1,0 +1,472 @@
+"""`PluginHost`: the plugins of one daemon.
+
+Hooks are called in a later iteration of the reactor and within time limits, and whatever they raise
+ends in `HookCaller`. That contains the usual mistakes. Only a plugin's own process also keeps it
+from stalling gossip, exhausting the daemon's memory or crashing it.
+
+Besides starting, reloading and stopping the plugins, the host answers the agent's questions about
+them, for commands such as `serfctl plugins`, `status` and `event -wait`.
+"""
+
+import logging
+import time
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import Any
+
+from msgspec import structs
+from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from serfd.agent.agent import Agent, PluginStats
+from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
+from serfd.agent.last_run import LastRun
+from serfd.agent.mailbox import Journal
+from serfd.agent.reminder import Reminder
+from serfd.base.errors import CommandError, ConfigError, SerfdError
+from serfd.base.problems import PluginChange
+from serfd.config.durations import Seconds
+from serfd.events import Event, Query, ServiceEvent
+from serfd.plugin_host.delivery.plugin_state import RUNNING, PluginState
+from serfd.plugin_host.delivery.runner import PluginRunner
+from serfd.plugin_host.delivery_options import DeliveryOptions
+from serfd.plugin_host.first_tags import FirstTags
+from serfd.plugin_host.hook_caller import Runtime
+from serfd.plugin_host.hook_calls import LEAVING, SERVICE_CHANGED, HookCall, HookResult, Outcome
+from serfd.plugin_host.interpreter.guest_loop import GuestLoop
+from serfd.plugin_host.loader import without_waiting
+from serfd.plugin_host.loading.building import LoadedPlugin, in_call_order
+from serfd.plugin_host.queries import QueryRouter
+from serfd.plugin_host.reload_report import changes_between
+from serfd.system.http.messages import HttpAnswer, HttpRequest, problem
+from serfd.system.net.ports import Opener, PortOpener
+
+log = logging.getLogger("serfd.hooks.host")
+
+_BEGUN = (OutcomeState.RUNNING, OutcomeState.HANDLED, OutcomeState.FAILED)
+
+
+class PluginHost:
+    """Runs the plugins of one daemon, from start to stop. It is the agent's `HostLink`."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        clock: IReactorTime,
+        *,
+        hook_timeout: Seconds,
+        seconds: Callable[[], float] | None = time.monotonic,
+        journal: Callable[[LoadedPlugin], Journal] | None = None,
+        last_run: LastRun | None = None,
+        opener: Opener | None = None,
+        loop: GuestLoop | None = None,
+    ) -> None:
+        """Set up a host without plugins; `attach` adds them.
+
+        Args:
+            agent: the node.
+            clock: the reactor.
+            hook_timeout: the limit for a hook of a plugin that has no limit of its own.
+            seconds: the clock that measures how long hooks block.
+            journal: opens the journal of a plugin's mailbox; raises ConfigError.
+            last_run: says which stored events may run; by default only the durable ones do.
+            opener: opens the plugins' ports; by default with `clock`.
+            loop: the plugins' asyncio loop; by default on `clock`.
+        """
+        self._agent = agent
+        self._clock = clock
+        self._hook_timeout = hook_timeout
+        loop = loop or GuestLoop(clock)
+        self.first_tags = FirstTags(agent)
+        self._opener = PortOpener(clock) if opener is None else opener
+        self.runtime = Runtime(clock, loop, self._opener, seconds)
+        self._options = DeliveryOptions(agent, journal, last_run, lambda: self._has_started)
+        self._runners: dict[str, PluginRunner] = {}
+        self._replaced: dict[str, PluginRunner] = {}
+        """The plugins that a reload has replaced or removed, until they have stopped."""
+        self._removed_script_sections: dict[str, PluginRunner] = {}
+        """They stay listed after a reload, because their scripts may go on."""
+        self.queries = QueryRouter(agent, clock)
+        self._reload_lock = DeferredLock()
+        self.last_reload: list[PluginChange] = []
+        """What the last reload has done with each plugin."""
+        self._unsubscribe: Callable[[], None] | None = None
+        self._unfollow_services: Callable[[], None] | None = None
+        """None unless a plugin has `service_changed`."""
+        self._has_started = self._stopped = False
+        agent.plugin_host = self
+
+    def attach(self, loaded: Sequence[LoadedPlugin]) -> None:
+        """Take on the plugins at the daemon's start, and set their tags before the node gossips.
+
+        From now on events wait for each plugin until it is started. Raises ConfigError or
+        UnavailableError if a plugin's `first_tags` fails.
+        """
+        assert self._unsubscribe is None, "attached twice"
+        self._unsubscribe = self._agent.subscribe(self._event_happened)
+        self._agent.built_in_queries.plugins_come_first = True
+        self._install({plugin.name: self._runner(plugin) for plugin in loaded})
+        self._declare(loaded)
+        without_waiting(self.first_tags.set(loaded, blocking=True))
+
+    def hide_absence(self) -> None:
+        """Let other members' queries and questions wait until each attached plugin has started."""
+        for runner in self._runners.values():
+            runner.hide_absence(self._agent)
+
+    def start(self) -> Deferred[None]:
+        """Start the plugins in order, without waiting for one to finish before the next.
+
+        Fires when all starts have ended; never fails. A plugin whose start fails or takes longer
+        than `hook_timeout` is started again later, and its events wait for it.
+        """
+        return self.reload([runner.plugin for runner in self._runners.values()])
+
+    def reload(self, loaded: Sequence[LoadedPlugin]) -> Deferred[None]:
+        """Replace the running plugins with `loaded`.
+
+        A plugin that runs already, as the same object, keeps running; if only its settings have
+        changed, it gets them. All other running plugins stop, then the new ones start. A plugin
+        that replaces another one of the same name takes over the events that wait for it, and gets
+        the queries that arrive until it has started.
+
+        The Deferred fires when every stop and start has ended; it never fails.
+        """
+        return self._reload_lock.run(lambda: Deferred.fromCoroutine(self._replace(loaded)))
+
+    def prepare_leave(self) -> Deferred[None]:
+        """Let the plugins hand over their work, because this node is about to leave.
+
+        Fires when all hooks `leaving` have ended, within half of `hook_timeout`; never fails.
+        """
+        if not any("leaving" in runner.plugin.hooks for runner in self._runners.values()):
+            return succeed(None)
+        return Deferred.fromCoroutine(self._prepare_leave())
+
+    def keep_events(self) -> None:
+        """Before `stop`, let the mailboxes store user events until `close`, for a restart."""
+        self._options.keep_events(runner.plugin for runner in self._runners.values())
+
+    def close(self) -> Deferred[Any]:
+        """Close the mailboxes that `keep_events` has left open; fires when they are written."""
+        return self._options.close(runner.plugin for runner in self._runners.values())
+
+    def stop(self) -> Deferred[None]:
+        """Accept no more events, and stop the plugins in reverse order.
+
+        Waiting events are still delivered, for at most half of `hook_timeout`. The Deferred fires
+        within `hook_timeout`; it never fails.
+        """
+        return Deferred.fromCoroutine(self._stop())
+
+    def kept(self) -> list[LoadedPlugin]:
+        """Return the plugins that a reload may keep. Those that have failed are built again."""
+        return [runner.plugin for runner in self._runners.values() if not runner.has_failed]
+
+    def failed(self) -> list[LoadedPlugin]:
+        """Return the plugins that a reload keeps only if it cannot build them again."""
+        return [runner.plugin for runner in self._runners.values() if runner.has_failed]
+
+    def stats(self) -> list[PluginStats]:
+        """Return each plugin's state and counters, in the order of the configuration.
+
+        While a reload waits for a plugin to stop, that one stands in the place of its successor.
+        """
+        found = {name: runner.stats() for name, runner in self._runners.items()}
+        for name, old in self._replaced.items():
+            # With `once`, an idle plugin's oldest event may still wait for other members.
+            if old.is_busy or old.deliveries.waited_for_turn is not None:
+                found[name] = structs.replace(old.stats(), state="stopping")
+        return list(found.values())
+
+    def lost_events(self) -> list[str]:
+        """Return a note for each hook that has lost an event, and has not succeeded since."""
+        return [note for runner in self._runners.values() for note in runner.lost_events]
+
+    def reminders(self) -> list[Reminder]:
+        """Return the notes about failed events, and about those that wait behind a long call."""
+        found: list[Reminder] = []
+        for runner in self._runners.values():
+            book = runner.deliveries.logbook
+            if book.failed or book.lost or (runner.deliveries.queued and not book.is_blind):
+                found += self._options.command_for(runner).reminders()
+        return found
+
+    def crowded(self) -> list[str]:
+        """Return the plugins with so many waiting user events that no more should be sent."""
+        return self._options.crowded()
+
+    def storing(self) -> list[Deferred[str]]:
+        """Return a Deferred for each mailbox with unwritten changes, which fires after them."""
+        return self._options.storing()
+
+    def can_retry(self, plugin: str) -> bool:
+        """Return whether an operator may retry one of a plugin's events, without `-force`."""
+        runner = self._runners.get(plugin)
+        if runner is None or not runner.deliveries.logbook.failed:
+            return False
+        return self._options.command_for(runner).can_retry()
+
+    def deliveries_commands(self, plugin: str) -> list[Any]:
+        """Return a plugin's `DeliveriesCommand`, or with "" those of all. Raises CommandError."""
+        if self._stopped or plugin in self._replaced:
+            raise CommandError("the plugin is stopping or being reloaded; try again")
+        runners = [runner for name, runner in self._runners.items() if plugin in ("", name)]
+        if not plugin:
+            runners += (
+                old
+                for old in self._removed_script_sections.values()
+                if old.deliveries.logbook.running()
+            )
+        return list(map(self._options.command_for, runners))
+
+    def outcomes(self, digest: bytes, name: str) -> list[PluginOutcome]:
+        """Return what the plugins have done for the user event with this digest and name."""
+        from serfd.plugin_host.delivery.outcome_lookup import outcome_in, outcome_left_in
+
+        outcomes = {}
+        for plugin, book in self._options.logbooks.items():
+            if plugin not in self._runners and (left := outcome_left_in(book, plugin, digest)):
+                outcomes[plugin] = left
+        for runner in (*self._runners.values(), *self._replaced.values()):
+            outcome = outcome_in(runner, digest, name, self._agent.event_intake)
+            if outcome is None:
+                continue
+            # The old instance may yet hand the event over.
+            if outcome.plugin in self._replaced and outcome.state not in _BEGUN:
+                outcome = PluginOutcome(
+                    outcome.plugin, OutcomeState.WAITING, "for a reload", once=outcome.once
+                )
+            outcomes[outcome.plugin] = outcome
+        if self._stopped:
+            # The plugins may get the event after a restart, but only this daemon knows its runs.
+            begun = (outcome for outcome in outcomes.values() if outcome.state in _BEGUN)
+            stopping = PluginOutcome("", OutcomeState.WAITING, "for the daemon, which is stopping")
+            return [stopping, *begun]
+        return list(outcomes.values())
+
+    def resync_of(self, plugin: str) -> Any:
+        """Return the `Resync` of a plugin that has had `resync_members`, or None."""
+        return self._options.resyncs.get(plugin)
+
+    def since_stall(self, plugin: str) -> float:
+        """Return the seconds since the last stall that is listed for a plugin; 0 if none is."""
+        runner = self._runners.get(plugin)
+        return 0.0 if runner is None else runner.since_stall or 0.0
+
+    def runners(self) -> list[PluginRunner]:
+        """Return each plugin's runner, in the order of the configuration."""
+        return list(self._runners.values())
+
+    def busy(self) -> list[str]:
+        """Return the names of the plugins with a hook running or due; empty if all are idle."""
+        busy = [name for name, runner in self._runners.items() if runner.is_busy]
+        if not busy and self.queries.is_busy:
+            return ["a query"]
+        if not busy and self._unfollow_services and self._agent.service_changes.is_gathering:
+            return [SERVICE_CHANGED]
+        return busy
+
+    # Events and queries.
+
+    def _event_happened(self, event: Event | ServiceEvent) -> None:
+        if isinstance(event, Query):
+            self.queries.received(event)
+            return
+        for runner in self._runners.values():
+            runner.deliveries.put(event)
+
+    def _follow_services(self, *, is_wanted: bool) -> None:
+        """Subscribe to changes of service instances for the plugins, or unsubscribe.
+
+        Instances that exist already are reported only at the daemon's start, as members are.
+        """
+        if is_wanted and self._unfollow_services is None:
+            self._unfollow_services = self._agent.service_changes.follow(
+                self._event_happened, reports_existing=not self._has_started
+            )
+        elif not is_wanted and self._unfollow_services is not None:
+            self._unfollow_services()
+            self._unfollow_services = None
+
+    def _http_requested(self, name: str, request: HttpRequest) -> Deferred[HttpAnswer | None]:
+        """Pass a request to the plugin of this name; fires with None if it has no answer."""
+        runner = self._runners.get(name)
+        if runner is None or "http_request" not in runner.plugin.hooks:
+            return succeed(None)
+        about = f"({request.method} {request.path!r})"
+        call = HookCall("http_request", {"request": request}, about)
+        return runner.request(call, runner.hook_timeout).addCallback(_http_answer)
+
+    # Changes of the plugins.
+
+    def _install(self, runners: dict[str, PluginRunner]) -> None:
+        """Pass all events and queries to these plugins from now on."""
+        self._runners = runners
+        self.queries.route_to(runners)
+
+    def _runner(self, plugin: LoadedPlugin, old: PluginRunner | None = None) -> PluginRunner:
+        """Return a runner for a plugin, which inherits the events that wait for the runner `old`.
+
+        Raises ConfigError if the journal of a durable plugin cannot be opened.
+        """
+        mailbox = self._options.mailbox_for(plugin, old)
+        plugin.agent.ask_plugin = self._http_requested
+        metrics = self._agent.metrics
+        deliveries = self._options.deliveries_for
+        book = self._options.logbooks[plugin.name]
+        new = PluginRunner(
+            plugin, mailbox, book, metrics, self.runtime, self._hook_timeout, deliveries
+        )
+        if old is not None and old.state in RUNNING:
+            new.hide_absence(self._agent)
+        return new
+
+    async def _replace(self, loaded: Sequence[LoadedPlugin]) -> None:
+        """Do a reload: route events to the new plugins, stop the old ones, then start the new."""
+        if self._stopped:
+            return
+        before = self._runners
+        if self._has_started:
+            self._options.forget_losses()
+        previous = {name: runner.plugin for name, runner in before.items()}
+        # The same instance keeps its runner; another table then means new settings.
+        running = {id(runner.plugin.plugin): runner for runner in before.values()}
+        after: dict[str, PluginRunner] = {}
+        changes: list[Deferred[None]] = []
+        for plugin in loaded:
+            runner = running.get(id(plugin.plugin))
+            if runner is None:
+                runner = self._new_runner(plugin, before.get(plugin.name))
+            else:
+                runner.read_certificates()
+                if runner.plugin.table is not plugin.table:
+                    changes.append(Deferred.fromCoroutine(self._give_settings(runner, plugin)))
+            after[plugin.name] = runner
+        self._install(after)
+        self._declare(loaded)
+        self._follow_services(is_wanted=any(SERVICE_CHANGED in plugin.hooks for plugin in loaded))
+        self._has_started = True
+        leaving = [old for name, old in before.items() if after.get(name) is not old]
+        self._replaced = {old.plugin.name: old for old in leaving}
+        self._removed_script_sections = {
+            name: old
+            for name, old in (self._removed_script_sections | before).items()
+            if name not in after and old.plugin.options.plugin == "script"
+        }
+        await self._drain_and_stop(leaving, self._hook_timeout)
+        self._replaced = {}
+        self._options.reloaded(loaded)
+        in_use = {id(runner.plugin.module) for runner in after.values()}
+        for old in leaving:
+            if old.plugin.name not in after:
+                self._agent.take_over(old.plugin.name)  # no successor: drop what it handed over
+                self.first_tags.forget(old.plugin.name)
+            if id(old.plugin.module) not in in_use:
+                old.plugin.forget()
+        # Remove the service instances and checks that were provided by a plugin which is gone, or
+        # whose name now stands for another source.
+        self._agent.keep_providers(
+            {
+                name
+                for name, new in after.items()
+                if before.get(name, new).plugin.source == new.plugin.source
+            }
+        )
+        await self._set_first_tags(
+            [new for new in self._to_start() if before.get(new.plugin.name) is not new]
+        )
+        await _all([*changes, *(new.start() for new in _ordered(self._to_start(), "start"))])
+        self._opener.close_unused()
+        self.last_reload = list(changes_between(previous, loaded))
+
+    def _declare(self, loaded: Sequence[LoadedPlugin]) -> None:
+        """Tell the agent which services the plugins define by rules, and which they read."""
+        self._agent.watches.reloaded(
+            tuple(rule for plugin in loaded for rule in plugin.agent.service_rules)
+        )
+        self._agent.declare_readers({plugin.name: plugin.agent.reads for plugin in loaded})
+
+    def _to_start(self) -> list[PluginRunner]:
+        """Return the runners of the plugins that have yet to start; none once the host stops."""
+        return [] if self._stopped else self._not_started()
+
+    def _not_started(self) -> list[PluginRunner]:
+        return [runner for runner in self._runners.values() if runner.state is PluginState.LOADED]
+
+    def _new_runner(self, plugin: LoadedPlugin, old: PluginRunner | None) -> PluginRunner:
+        """Return a runner for a plugin; if its journal cannot be opened, keep events in memory."""
+        try:
+            return self._runner(plugin, old)
+        except ConfigError as error:
+            log.error(
+                "plugin %s: its waiting events are not stored on disk: %s", plugin.name, error
+            )
+            options = plugin.options._replace(durable=False)
+            return self._runner(replace(plugin, options=options), old)
+
+    async def _set_first_tags(self, runners: Sequence[PluginRunner]) -> None:
+        """Apply the `first_tags` hook of plugins that a reload has built or changed; log errors."""
+        try:
+            await self.first_tags.set([runner.plugin for runner in runners], blocking=False)
+        except SerfdError as error:
+            log.error("%s", error)
+
+    async def _give_settings(self, runner: PluginRunner, plugin: LoadedPlugin) -> None:
+        await runner.take_settings(plugin)
+        if runner.state is PluginState.RUNNING:
+            await self._set_first_tags([runner])
+
+    async def _prepare_leave(self) -> None:
+        await deferLater(self._clock, 0)  # a hook may have called for the leave
+        runners = _ordered(list(self._runners.values())[::-1], "leaving")
+        await _all(runner.request(LEAVING, self._hook_timeout / 2) for runner in runners)
+
+    async def _stop(self) -> None:
+        if self._stopped:
+            return
+        self._stopped = True
+        self._follow_services(is_wanted=False)
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+            self._agent.built_in_queries.plugins_come_first = False
+        deadline = self._clock.seconds() + self._hook_timeout
+        # During a reload, a plugin that has not started holds the mailbox of the one that it
+        # replaces, which may still put an event back. So it is closed after the reload.
+        unstarted = self._not_started()
+        started = [runner for runner in self._runners.values() if runner not in unstarted]
+        await self._drain_and_stop(started, self._hook_timeout)
+        await self._reload_lock.run(lambda: None)  # waits for a reload that is under way
+        await self._drain_and_stop(unstarted, max(0.0, deadline - self._clock.seconds()))
+        self._opener.close_unused()
+        await self._options.stop()
+
+    async def _drain_and_stop(self, leaving: Sequence[PluginRunner], limit: float) -> None:
+        """Stop these plugins within `limit` seconds, at most half of it for waiting events."""
+        deadline = self._clock.seconds() + limit
+        await _all(runner.drain(limit / 2) for runner in leaving)
+        left = max(0.0, deadline - self._clock.seconds())
+        await _all(runner.stop(left) for runner in _ordered(leaving[::-1], "stop"))
+
+
+def _http_answer(result: HookResult) -> HttpAnswer | None:
+    match result.outcome:
+        case Outcome.DONE:
+            answer: HttpAnswer | None = result.answer
+            return answer
+        case Outcome.TIMED_OUT:
+            return problem(504, "the plugin did not answer in time")
+        case Outcome.FAILED | Outcome.CRASHED:
+            return problem(503, "the plugin is not running or has failed: see serfd's log")
+
+
+def _ordered(runners: Sequence[PluginRunner], hook: str) -> list[PluginRunner]:
+    """Return the runners in the order in which `hook` is called; those without it come last."""
+    by_name = {runner.plugin.name: runner for runner in runners}
+    first = in_call_order([runner.plugin for runner in runners], hook)
+    return [by_name.pop(plugin.name) for plugin in first] + list(by_name.values())
+
+
+async def _all(steps: Iterable[Deferred[Any]]) -> None:
+    await gatherResults(list(steps))

@@ -1,0 +1,108 @@
+"""Notices the Deferreds of a plugin's agent that nothing awaits.
+
+Twisted reports the failure of such a Deferred only when the garbage collector frees it, which may
+be days later, and without the plugin's name.
+"""
+
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, TypeVar
+from weakref import ref
+
+from twisted.internet.defer import CancelledError, Deferred, fail
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from serfd.base.errors import NodeStopped
+
+C = TypeVar("C", bound=type)
+
+UNAWAITED_TIME = 30.0
+"""Seconds in which a plugin may still await a failed call whose Deferred it has kept."""
+
+
+def reports_unawaited_failures(kind: C) -> C:
+    """Let the methods that return a Deferred pass unhandled failures to `_report_unawaited`."""
+    for name in dir(kind):
+        method = getattr(kind, name)
+        returns = getattr(method, "__annotations__", {}).get("return")
+        if not name.startswith("_") and str(returns).startswith("Deferred["):
+            setattr(kind, name, _watching(method))
+    return kind
+
+
+def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred[Any]"]:
+    @wraps(method)
+    def call(agent: Any, /, *args: object, **kwargs: object) -> "Deferred[Any]":
+        return watch(agent, method(agent, *args, **kwargs))
+
+    def watch(agent: Any, result: "Deferred[Any]") -> "Deferred[Any]":
+        failure = getattr(result, "result", None)
+        if isinstance(failure, Failure) and not result.paused:
+            # Its traceback keeps the frames that hold this Deferred, so it would never be freed.
+            _ = result.addErrback(lambda _: None)
+            result = fail(failure)
+        return result.addErrback(failed, agent, ref(result))
+
+    def failed(failure: Failure, agent: Any, result: "ref[Deferred[Any]]") -> Failure:
+        if not failure.check(CancelledError, NodeStopped):
+            # Most callers handle the failure within this iteration of the reactor.
+            agent.reactor.callLater(0, _FailedCall(agent, method.__name__, failure).look, result())
+        return failure
+
+    return call
+
+
+class _FailedCall:
+    """Reports an unhandled failure at once if the plugin has dropped the Deferred.
+
+    Otherwise it waits for `UNAWAITED_TIME`, or until the plugin stops.
+    """
+
+    def __init__(self, agent: Any, method: str, failure: Failure) -> None:
+        self._agent = agent
+        self._method = method
+        self._failure = failure
+        self._unhandled: Any = None
+        """Twisted's record of the failure. It outlives the Deferred, so Twisted reports nothing."""
+
+    def look(self, result: "Deferred[Any]") -> None:
+        self._unhandled = getattr(result, "_debugInfo", None)
+        if self._is_unhandled():
+            self._agent.reactor.callLater(0, self._report_unless_kept, ref(result))
+
+    def _is_unhandled(self) -> bool:
+        return getattr(self._unhandled, "failResult", None) is self._failure
+
+    def _report_unless_kept(self, result: "ref[Deferred[Any]]") -> None:
+        if result() is None:
+            self._report()
+            return
+        forget_at_stop = self._agent.at_stop(self._report)
+        self._agent.reactor.callLater(UNAWAITED_TIME, self._time_is_up, forget_at_stop)
+
+    def _time_is_up(self, forget_at_stop: Callable[[], None]) -> None:
+        self._report()
+        forget_at_stop()
+
+    def _report(self) -> None:
+        if self._is_unhandled():
+            self._unhandled.failResult = None
+            self._agent._report_unawaited(self._method, self._failure.value)
+
+
+def if_unawaited(waiting: "Deferred[None]", clock: IReactorTime, call: Callable[[], None]) -> None:
+    """Call a function if a Deferred fires while nothing awaits it or keeps a reference to it."""
+    # `agent.sleep` uses this to warn of a forgotten `await`.
+    kept = ref(waiting)
+
+    def fired(_: None) -> None:
+        fields = vars(kept())
+        # `await` adds a callback, so nothing awaits the Deferred if at most the one of `_watching`
+        # is left. The list's name depends on the version of Twisted. With neither name, the length
+        # of "unknown" prevents a false alarm.
+        if len(fields.get("_callbacks", fields.get("callbacks", "unknown"))) <= 1:
+            # If the Deferred has been freed by the next turn, nobody can await it later either.
+            clock.callLater(0, lambda: call() if kept() is None else None)
+
+    _ = waiting.addCallback(fired)

@@ -1,0 +1,89 @@
+"""`CatchUp`: asks what has become of this member's failed user events while it was away.
+
+The deploy v1 fails on all members, and n2 goes down. Then a retry of v1 succeeds on n1, or v2 does.
+n2 misses that news, and without asking would list v1 as failed for ever.
+"""
+
+from collections.abc import Callable, Iterable
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.agent import Agent
+from serfd.events import UserEvent
+from serfd.plugin_host.delivery.logbook import SUPERSEDED, Logbook
+from serfd.plugin_host.once.ledger import PAUSE, Ledger
+from serfd.plugin_host.once.poller import TOLD_MAX, Poller
+from serfd.system.net.timer import Timer
+
+ROUNDS_MAX = 10
+"""A member asks at most this often after a join, and doubles the pause each time. A newer
+event that this member has missed may still be running elsewhere, or wait for its retries."""
+
+
+class CatchUp:
+    """Sends nothing unless user events are listed as failed, and a member has joined lately."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        book: Logbook,
+        ledger: Ledger,
+        poller: Poller,
+        *,
+        learned: Callable[[], None],
+    ) -> None:
+        """`learned` is called when the ledger may have new receipts."""
+        self._agent = agent
+        self._book = book
+        self._ledger = ledger
+        self._poller = poller
+        self._learned = learned
+        self._timer = Timer(agent.reactor, self._begin_round)
+        self._joined_unanswered: set[str] = set()
+        self._rounds = 0
+        self._is_asking = False
+        self._has_stopped = False
+
+    def met(self, members: Iterable[str]) -> None:
+        """Ask these members soon, since they may know more than this one."""
+        if not self._has_stopped and any(self._book.failed_user_events()):
+            self._joined_unanswered.update(members)
+            self._rounds = 0
+            if not self._is_asking:
+                self._timer.set_within(PAUSE)
+
+    def stop(self) -> None:
+        """Ask no more."""
+        self._has_stopped = True
+        self._timer.cancel()
+
+    def _may_yet_be_superseded(self) -> bool:
+        """Return whether a failed user event is not known to be superseded."""
+        return any(
+            isinstance(event, UserEvent) and failure.outdated != SUPERSEDED
+            for event, failure in self._book.failed.values()
+        )
+
+    def _begin_round(self) -> None:
+        self._is_asking = True
+        _ = Deferred.fromCoroutine(self._ask())
+
+    async def _ask(self) -> None:
+        """Ask the members that have joined and a few random ones; repeat while doubts remain."""
+        known = sorted(self._ledger.peers.known)
+        members = self._joined_unanswered.union(
+            self._agent.random.sample(known, min(len(known), TOLD_MAX))
+        )
+        self._joined_unanswered = set()
+        self._rounds += 1
+        found = await self._poller.inquire(self._book.failed_user_events(), members)
+        self._is_asking = False
+        if self._has_stopped:
+            return
+        self._joined_unanswered |= found.silent
+        self._book.outdate(found.superseded, SUPERSEDED)
+        self._learned()
+        if (self._joined_unanswered or self._may_yet_be_superseded()) and self._rounds < ROUNDS_MAX:
+            self._timer.set(PAUSE * 2**self._rounds)
+        else:
+            self._joined_unanswered.clear()

@@ -1,0 +1,462 @@
+"""`Gate`: stands between a plugin's mailbox and its hooks, and answers the other members' gates.
+
+The deploy v1 reaches n1 and n2. The gate of n1 asks n2, hears that it neither has a receipt nor is
+busy, and calls the hook. When the gate of n2 asks meanwhile, n1 says that it is busy, so n2 keeps
+v1 and asks again later. Without the gates, both would deploy. If n2 dropped v1 instead, and n1
+crashed in its call, nobody would.
+
+It runs in the daemon, also for a plugin with its own process, and outlasts reloads. What the
+questions and answers mean is decided by its `Ledger`.
+"""
+
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
+from pathlib import Path
+from typing import Protocol, TypeAlias, TypeGuard
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from serfd.agent import asking
+from serfd.agent.agent import Agent
+from serfd.agent.asking import Topic
+from serfd.agent.mailbox import MAILBOX_SIZE, Mailbox, Pending
+from serfd.agent.view import may_act
+from serfd.base.bounded import BoundedMap
+from serfd.base.problems import ProblemSlot
+from serfd.base.text import shown
+from serfd.events import MemberEvent, MemberEventKind, Trust, UserEvent
+from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
+from serfd.plugin_host.delivery.logbook import Logbook
+from serfd.plugin_host.hook_calls import HookResult, Outcome, call_for
+from serfd.plugin_host.once.catch_up import CatchUp
+from serfd.plugin_host.once.ledger import PAUSE, Ledger, Poll, Position
+from serfd.plugin_host.once.left_script import LeftScript
+from serfd.plugin_host.once.messages import (
+    CALLER_MAX,
+    GOES_LAST,
+    REFUSALS_MAX,
+    SKIPPED,
+    OnceAnswer,
+    OnceQuestion,
+    Purpose,
+    Refusal,
+)
+from serfd.plugin_host.once.outcomes import SharedOutcomes
+from serfd.plugin_host.once.outlook import Outlook, part_of
+from serfd.plugin_host.once.passed_on import PassedOn
+from serfd.plugin_host.once.poller import Poller
+from serfd.plugin_host.once.receipts_file import ReceiptsFile
+from serfd.plugin_host.once.roll_call import RollCall
+from serfd.plugin_host.once.sightings import Item, digest_of
+from serfd.plugin_host.once.standing import CallerStanding
+from serfd.protocol.wire.gomsgpack import as_bytes
+
+Shared: TypeAlias = MemberEvent | UserEvent
+"""The events that only one member handles."""
+
+log = logging.getLogger("serfd.hooks.runner")
+
+
+class Instance(Protocol):
+    """What a gate needs of the plugin's present instance. `OnceDeliveries` has the docstrings."""
+
+    mailbox: Mailbox
+
+    @property
+    def hook_timeout(self) -> float: ...
+    @property
+    def can_run(self) -> bool: ...
+    @property
+    def is_stopping(self) -> bool: ...
+    def claims(self, event: Pending) -> TypeGuard[Shared]: ...
+    def put(self, event: MemberEvent) -> None: ...
+    def put_known(self, event: MemberEvent) -> None: ...
+    def drop_skipped(self) -> None: ...
+    def hurry(self, *, is_due: bool) -> None: ...
+
+
+class Gate:
+    """Lets an event through to the plugin only if it is due, and no other member handles it."""
+
+    LATER = HookResult(Outcome.FAILED, retry_in=PAUSE)
+    """The result of an attempt that has not called the hook, and must be repeated."""
+    NO_NEED = HookResult(Outcome.DONE)
+    """The result of an attempt that has found that the event needs no call here."""
+    SUPERSEDED = HookResult(Outcome.DONE)
+    """The result of an attempt at a user event that has failed elsewhere, and that a newer one of
+    its name has followed. Only an operator may have it run now."""
+    REFUSED = HookResult(Outcome.DONE)
+    """The result of an attempt at a user event that enough other members have tried in vain."""
+    UNATTENDED = HookResult(Outcome.DONE)
+    """The result of `follow` if for a minute no member has been about to handle the event."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        plugin: str,
+        state_dir: Path | None,
+        mailbox: Mailbox,
+        logbook: Logbook,
+        has_started: Callable[[], bool],
+    ) -> None:
+        """Begin to answer other members; `attach` must follow at once.
+
+        `mailbox` may have events from before a restart. `has_started` returns whether the daemon
+        has begun to start its plugins.
+        """
+        self._agent = agent
+        self._plugin = plugin
+        self._logbook = logbook
+        self._now: Callable[[], float] = agent.reactor.seconds
+        self._instance: Instance
+        self._ledger = ledger = Ledger(agent.name, self._now())
+        self.standing = CallerStanding()
+        """How this member's hook has fared lately, and so whether it lets the others go first."""
+        self.outlook = Outlook(agent, ledger.sightings, has_started)
+        self.outlook.start(filter(self.covers, mailbox))
+        # A stored event that the last daemon was still coalescing may yet be replaced by a newer
+        # one of its name.
+        stored = (event for event in mailbox if isinstance(event, UserEvent))
+        ledger.replacements.restarted(filter(mailbox.was_coalescing, stored))
+        self._receipts_file = ReceiptsFile(agent, plugin, state_dir, ledger)
+        self._left_script = LeftScript(agent, logbook)
+        topic = Topic(f"/once {plugin}", OnceQuestion, OnceAnswer)
+        self._poller = Poller(
+            agent, topic, ledger, self.outlook, lambda: self._instance.is_stopping
+        )
+        self._passed_on = PassedOn(self._poller, agent.reactor)
+        self.outcomes = SharedOutcomes(
+            agent,
+            logbook,
+            ledger,
+            self._poller,
+            self._receipts_file,
+            followed=lambda: chain(self._passed_on, self._waiting()),
+            skipped=lambda: self._instance.drop_skipped(),
+        )
+        self.catch_up = CatchUp(agent, logbook, ledger, self._poller, learned=self._caught_up)
+        self.catch_up.met(self.outlook.others())
+        self._roll_call = RollCall(agent, self._poller, lambda event: self._instance.put(event))
+        # After a power cut of all, nobody has seen the absent members fail. A gate that a later
+        # reload creates does not look for them.
+        if self._receipts_file.has_ended_abruptly and not has_started():
+            self._roll_call.begin()
+        self._under_way: list[Shared] = []
+        """The event that has left the mailbox for an attempt; briefly two during a reload."""
+        self._refusals: BoundedMap[bytes, Refusal] = BoundedMap(MAILBOX_SIZE)
+        """By digest, what this member answers as `refusal`."""
+        self._unattended: tuple[UserEvent | None, float] = None, 0.0
+        """The event that `follow` has found no member for, and since when."""
+        self.is_calling = False
+        """Whether this member's hook has the event under way."""
+        self._last_left_to_others: Shared | None = None
+        self.awaited = ""
+        """For people: whom the last attempt that returned `LATER` had to wait for."""
+        self.long_wait = ProblemSlot(agent.report_problem)
+        self._unfollow = (
+            asking.answer(agent, topic, self._answer),
+            agent.event_intake.follow_held(ledger.replacements.held),
+            agent.event_intake.follow_fetched(self._poller.note_fetched),
+            agent.event_intake.follow_from_failed(
+                lambda event: self._poller.note_from_failed(digest_of(event))
+            ),
+        )
+
+    def attach(self, instance: Instance) -> None:
+        """Serve a new instance of the plugin."""
+        self._instance = instance
+        # The previous instance may have left a script running.
+        self._left_script.suspect(instance.hook_timeout)
+
+    def stop(self) -> Deferred[str]:
+        """Stop asking, and store the receipts; fires when that is done. The gate still answers."""
+        self._passed_on.clear()
+        self.catch_up.stop()
+        # If absent members were still to be reported, the file makes the next daemon do that.
+        return self._receipts_file.stop(is_complete=not self._roll_call.cancel())
+
+    def close(self) -> None:
+        """Stop answering too, because the plugin is gone or has lost the option."""
+        _ = self.stop()
+        for unfollow in self._unfollow:
+            unfollow()
+
+    @staticmethod
+    def covers(event: Pending) -> TypeGuard[Shared]:
+        """Whether only one member handles this kind of event."""
+        if isinstance(event, MemberEvent):
+            return event.kind is not MemberEventKind.REAP
+        return isinstance(event, UserEvent)
+
+    @property
+    def has_heirs(self) -> bool:
+        """Whether another member will probably handle the events that wait here."""
+        return bool(self._ledger.peers.heirs(self.outlook.others()))
+
+    @property
+    def is_early(self) -> bool:
+        """Whether the last attempt has had to wait only for other members' older events."""
+        return self._ledger.is_early
+
+    @property
+    def members_to_try(self) -> int:
+        """The most members that may still try an event which this one has given up."""
+        return len(self._ledger.peers.known) if self._passed_on else 0
+
+    async def attempt(
+        self, event: Shared, call: Callable[[Shared], Deferred[HookResult]]
+    ) -> HookResult:
+        """Pass to `call` the part of an event that no member has handled, or return `LATER`."""
+        if self._left_script.is_running():
+            return self._later("a script that a restart or reload has left running here")
+        self._under_way.append(event)
+        try:
+            result = await self._let_others_go_first(event) or await self._claim(event, call)
+        finally:
+            self._under_way.remove(event)
+        if result is not self.LATER:
+            self._left_script.forget()
+        if result.outcome is Outcome.DONE and isinstance(event, UserEvent):
+            self._receipts_file.save_soon()
+        return result
+
+    async def follow(self, event: UserEvent) -> HookResult:
+        """Keep a user event that a webhook's `once_tags` leave to others, until it has a receipt.
+
+        n2 has the tag, and loses it to n3 while the receiver is down. n3 must still have the event.
+        """
+        poll = await self._poller.check(event)
+        if not poll.open_items:
+            self._log_callers(event, poll)
+            self._receipts_file.save_soon()
+            return self.NO_NEED
+        if poll.must_wait or self._unattended[0] is not event:
+            self._unattended = event, self._now()
+        if self._now() >= self._unattended[1] + HOLD_UP_MAX:
+            return self.UNATTENDED
+        return self._later("a member with the `once_tags`")
+
+    def note_refusal(self, event: UserEvent, refusal: Refusal) -> None:
+        """Tell those who claim an event how it has fared with this member's webhook."""
+        self._refusals[digest_of(event)] = refusal
+
+    def pass_on(self, event: Pending, lost: Callable[[], None]) -> bool:
+        """Leave a failed event to the other members; return False if there are none to try it.
+
+        `lost` is called later if it turns out that none of them has handled it.
+        """
+        if not self.covers(event) or not self._has_peers:
+            return False
+        return self._passed_on.add(event, partial(self._passed_on_ended, event, lost))
+
+    # An attempt.
+
+    @property
+    def _has_peers(self) -> bool:
+        return not self.outlook.others().isdisjoint(self._ledger.peers.known)
+
+    @property
+    def _goes_last(self) -> bool:
+        """Whether this member's hook has failed lately, or a stop would cut its call off."""
+        # After a quick call, another should fit before the stop.
+        if self._instance.is_stopping and not self.standing.is_quick and self.has_heirs:
+            return True
+        return self.standing.yields and self._has_peers
+
+    async def _let_others_go_first(self, event: Shared) -> HookResult | None:
+        """If this member goes last, leave a free event to the others for longer than they pause.
+
+        It does so once for each event. Otherwise one whose hook keeps postponing would always win.
+        """
+        instance = self._instance
+        if event == self._last_left_to_others or not self._goes_last:
+            return None
+        # This claim has the worst rank, so it makes no member that claims the event step back.
+        poll = await self._poller.claim_last(event)
+        if poll.open_items and poll.must_wait:
+            return self._later(_reason_of(poll))
+        if poll.open_items and self._goes_last:  # unless no other member has the event
+            self._last_left_to_others = event
+            await deferLater(self._agent.reactor, 1.5 * PAUSE)
+        return None if instance is self._instance else self._later("a reload")
+
+    async def _claim(
+        self, event: Shared, call: Callable[[Shared], Deferred[HookResult]]
+    ) -> HookResult:
+        """Poll the others, and call the hook with the open items unless this member must wait."""
+        trust = self._agent.trust
+        # Nobody asks a member that has left, so its call would be a second one.
+        if trust is Trust.LEFT:
+            check = await self._poller.check(event)
+            if check.must_wait:
+                return self._later(_reason_of(check))
+        poll = self._ledger.begin(Purpose.CLAIM, event, self._now())
+        try:
+            if poll.open_items and self.outlook.is_in_doubt(poll, self._instance.claims):
+                return self._later("the other members, which may be out of reach")
+            if poll.open_items and may_act.may_be_cut_off(trust):
+                # A returning network brings missed events a moment before it revives the members.
+                await deferLater(self._agent.reactor, PAUSE)
+            await self._poller.ask_before_call(poll, event, self._waiting)
+            items = poll.open_items
+            if not items:
+                self._handled_elsewhere(event, poll)
+                return self.NO_NEED
+            # n3 is down while the deploy v2 fails and v3 succeeds, and then gets both by a replay.
+            # An event that is listed as failed here has been queued by an operator.
+            if poll.is_superseded and self._logbook.failure_of(event) is None:
+                return self.SUPERSEDED
+            if poll.refusals and not poll.must_wait and self._logbook.failure_of(event) is None:
+                if poll.is_refused:
+                    return self.REFUSED
+                has_tried = self._refusals.get(poll.items[0].digest)
+                if len(poll.refusals) >= REFUSALS_MAX and not has_tried:
+                    poll.failures = GOES_LAST  # or its next claims would make them step back
+                    return self._later("the members that are trying to post it")
+            # If the trust has changed during the poll, the wrong members may have been asked.
+            if poll.must_wait or self._agent.trust is not trust:
+                return self._later(_reason_of(poll))
+            # Until now, a rival's claim could make this node step back by setting `must_wait`.
+            poll.is_calling = True  # nothing may be awaited between the last answer and this
+            result = await self._call(partial(call, part_of(event, items)), poll)
+            if result.outcome is not Outcome.DONE:
+                return result
+            self._spread_receipts(poll, items)
+            self._log_callers(event, poll)
+            return result
+        finally:
+            poll.is_over = True
+
+    def _later(self, awaited: str) -> HookResult:
+        self.awaited = awaited
+        return self.LATER
+
+    async def _call(self, call: Callable[[], Deferred[HookResult]], poll: Poll) -> HookResult:
+        """Call the hook, and note in `standing` how it has ended."""
+        began_at = self._now()
+        self.is_calling = True
+        result = await call()
+        self.is_calling = False
+        # The call may not have reached the hook after all, as after a stop.
+        if result is not self.LATER:
+            self.standing.called(poll.items[0].digest, result, began_at=began_at, now=self._now())
+        if result.outcome is not Outcome.DONE:  # a stop may have cancelled the hook
+            self._left_script.suspect(self._instance.hook_timeout)
+        if result.retry_in is not None and result.retry_in < PAUSE:
+            return result._replace(retry_in=PAUSE)  # the others need time for a poll
+        return result
+
+    def _spread_receipts(self, poll: Poll, items: list[Item]) -> None:
+        """Make and spread the receipts; if a member has changed meanwhile, queue its new state."""
+        self._ledger.called(poll, items, self._agent.wall_clock())
+        self._poller.tell(items)
+        for item in items:
+            event = self._ledger.correction(item, self._now())
+            if event is not None:
+                self._put(event)
+
+    def _put(self, event: MemberEvent) -> None:
+        self._instance.put_known(event)
+
+    def _passed_on_ended(self, event: Shared, lost: Callable[[], None], poll: Poll) -> None:
+        if not poll.open_items:
+            self._handled_elsewhere(event, poll)
+            self.outcomes.review()
+            return
+        self._log_callers(event, poll)
+        call = call_for(part_of(event, poll.open_items))
+        log.warning("plugin %s: no member has handled %s", self._plugin, call)
+        lost()
+
+    def _caught_up(self) -> None:
+        self._instance.drop_skipped()
+        self.outcomes.review(of_members=False)
+
+    def _handled_elsewhere(self, event: Shared, poll: Poll) -> None:
+        if poll.items[0].call != SKIPPED:  # a skip does not show that other members do better
+            self.standing.handled_elsewhere(poll.items[0].digest, poll.items[0].caller)
+        self._log_callers(event, poll)
+
+    def _log_callers(self, event: Shared, poll: Poll) -> None:
+        # An item that is open, or needs no call, has no caller to log.
+        for caller in dict.fromkeys(item.caller for item in poll.items if item.call):
+            items = [item for item in poll.items if item.caller == caller]
+            call = call_for(part_of(event, items))
+            name = caller.decode(errors="replace")
+            fate = "skipped on" if poll.items[0].call == SKIPPED else "handled by"
+            log.info("plugin %s: %s was %s %r", self._plugin, call, fate, name)
+
+    # Answering.
+
+    def _answer(self, asker: str, question: OnceQuestion) -> OnceAnswer:
+        """Answer another member's claim or check, or take its news that it has made a call."""
+        ledger = self._ledger
+        instance = self._instance
+        now = self._now()
+        ledger.peers.note_asking(asker, now)
+        if question.purpose is Purpose.DONE:
+            for done in question.items:
+                waiting = ledger.items_in(filter(self.covers, instance.mailbox), now)
+                event = ledger.told(asker, done, waiting, now)
+                if event is not None:
+                    self._put(event)
+            if any(asked.last_call == SKIPPED for asked in question.items):
+                self._receipts_file.save_soon()
+                instance.drop_skipped()
+            # Only user events have an `ltime`, so an item without one may be about a member.
+            self.outcomes.review(of_members=any(asked.ltime is None for asked in question.items))
+            # This node waits only for older events, and this call may have been the last of them.
+            if ledger.is_early:
+                instance.hurry(is_due=True)
+            return OnceAnswer([])
+        # The asker's hook has failed for these items, unless it only ranks itself last.
+        if 0 < question.failures < GOES_LAST:
+            for asked in question.items:
+                self.standing.failed_elsewhere(asked.digest, as_bytes(asker)[:CALLER_MAX])
+        ledger.sightings.awake_since = min(now, self._agent.outages.awake_since())
+        own = Position(
+            waiting=self._waiting,
+            can_run=instance.can_run,
+            keeps_turn=instance.can_run and self.standing.keeps_turn(now),
+            is_stopping=instance.is_stopping,
+            held_from=self._agent.event_intake.held_from,
+            has_script=self._speaks_for_script([asked.digest for asked in question.items]),
+            for_others=self._agent.event_intake.for_others,
+            members=self._agent.members,
+        )
+        answer = ledger.answer(asker, question, own, now)
+        self.outcomes.add_superseded(question, answer)
+        for asked, entry in zip(question.items, answer.items, strict=True):
+            entry.refusal = self._refusals.get(asked.digest, Refusal.NONE)
+        events = (asked.digest for asked in question.items if asked.ltime is not None)
+        answer.is_from_failed = any(map(self._poller.is_from_failed, events))
+        # The asker may now wait for the older events here, so this node should try them without a
+        # pause. But if the asker has claimed them all itself, it has probably handled them, and
+        # this node only lags.
+        if older := [digest for entry in answer.items for digest in entry.older]:
+            instance.hurry(is_due=not all(ledger.has_claimed(asker, digest) for digest in older))
+        return answer
+
+    def _waiting(self) -> Iterator[Shared]:
+        return chain(self._under_way, filter(self._instance.claims, self._instance.mailbox))
+
+    def _speaks_for_script(self, asked: Sequence[bytes]) -> bool:
+        """Return whether to answer "busy" because of a script that has outlived its hook.
+
+        That holds while it runs. Just after its end, it holds if `asked` names the oldest event.
+        """
+        if not self.is_calling and self._left_script.is_running():
+            return True
+        head = islice(self._waiting(), 1 if self._left_script.has_just_ended else 0)
+        return any(item.digest in asked for item in self._ledger.items_in(head, self._now()))
+
+
+def _reason_of(poll: Poll) -> str:
+    """Return for people whom a poll has to wait for."""
+    if not poll.awaited:
+        return "the list of members to settle"
+    why = "which does not answer" if poll.is_silent else "whose turn it is"
+    return f"the member {shown(poll.awaited)}, {why}"

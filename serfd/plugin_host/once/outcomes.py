@@ -1,0 +1,184 @@
+"""`SharedOutcomes`: lets `serfctl deliveries` list, retry and skip the events of a `once` plugin.
+
+Suppose that the hook fails for the event v2, so every member would try it before the fix v3. An
+operator skips v2 on n1, which gives it a receipt without a call of the hook. Members ask for
+receipts before each call, so none begins v2 again. n1 also tells them at once, because they may be
+in a long pause between attempts.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from math import inf
+
+from serfd.agent.agent import Agent
+from serfd.agent.mailbox import Pending
+from serfd.events import MemberEvent, MemberEventKind, UserEvent
+from serfd.plugin_host.delivery.logbook import SUPERSEDED, Logbook, id_of, is_newer
+from serfd.plugin_host.delivery.logbook_entries import Ending, Logged
+from serfd.plugin_host.hook_calls import names_text
+from serfd.plugin_host.once.ledger import Ledger
+from serfd.plugin_host.once.messages import CALLER_MAX, SKIPPED, OnceAnswer, OnceQuestion
+from serfd.plugin_host.once.poller import Poller
+from serfd.plugin_host.once.receipts_file import ReceiptsFile
+from serfd.plugin_host.once.sightings import digest_of
+from serfd.protocol.wire.gomsgpack import as_bytes
+
+
+class SharedOutcomes:
+    """Keeps a plugin's logbook in step with the receipts, and makes the receipts of skips."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        book: Logbook,
+        ledger: Ledger,
+        poller: Poller,
+        file: ReceiptsFile,
+        *,
+        followed: Callable[[], Iterable[Pending]],
+        skipped: Callable[[], None],
+    ) -> None:
+        """`followed` returns the events that wait here, or that were left to other members.
+
+        `skipped` is called when events have got the receipt of a skip.
+        """
+        self._agent = agent
+        self._book = book
+        self._ledger = ledger
+        self._poller = poller
+        self._followed = followed
+        self._skipped = skipped
+        self.save_in_time = file.save_in_time
+        # The failures that the logbook has at this point date from before this plugin's start.
+        why = "a newer event may have been handled while this member was away"
+        book.outdate(book.failed_user_events(), why)
+        # The logbook asks this to tell whether an event was handled after another had failed.
+        book.handled_at = self._handled_at
+        for event in book.failed_user_events():
+            if event.coalesce:  # so that a newer event of its name can still replace it
+                ledger.replacements.held(event)
+
+    def of(self, event: Logged) -> tuple[Ending, str] | None:
+        """Return how an event has ended, and on which member; None without all its receipts."""
+        if isinstance(event, MemberEvent) and event.kind is not MemberEventKind.REAP:
+            items = self._ledger.sightings.items_of(event, self._agent.reactor.seconds())
+            names = b", ".join(dict.fromkeys(item.caller for item in items if item.caller))
+            is_open = any(item.call is None for item in items)
+            return None if is_open else ("handled", names.decode(errors="replace"))
+        receipt = self._ledger.receipt_of(event) if isinstance(event, UserEvent) else None
+        if not receipt:
+            return None
+        caller = receipt.caller.decode(errors="replace")
+        if receipt.call == SKIPPED:
+            return "skipped", caller
+        return "replaced" if self._ledger.replacements.is_borrowed(receipt) else "handled", caller
+
+    def is_skipped(self, event: Logged) -> bool:
+        """Return whether an operator has skipped a user event, on whichever member."""
+        receipt = self._ledger.receipt_of(event) if isinstance(event, UserEvent) else None
+        return receipt is not None and receipt.call == SKIPPED
+
+    def unfinished(self) -> list[Pending]:
+        """Return the events that this member or another will still try."""
+        return [event for event in self._followed() if not self.of(event)]
+
+    def review(self, *, of_members: bool = True) -> None:
+        """Take the events that have got receipts off the logbook's failed ones.
+
+        Without `of_members`, only user events have new receipts. Member events take long to check.
+        """
+        book = self._book
+        for event, _ in list(book.failed.values()):
+            if not of_members and not isinstance(event, UserEvent):
+                continue
+            if outcome := self.of(event):
+                book.end(event, outcome[0])
+        if not book.failed:
+            return
+        # A call that was running on another member at the time of the skip may have succeeded. Its
+        # receipt then replaces the skip's, and the event supersedes the older failures.
+        for event, ending, *_ in book.ended:
+            if ending == "skipped" and not self.is_skipped(event):
+                older = (
+                    failed for failed in book.failed_user_events() if is_newer(event, than=failed)
+                )
+                book.outdate(older, SUPERSEDED)
+
+    def add_superseded(self, question: OnceQuestion, answer: OnceAnswer) -> None:
+        """Tell a member which of the events that it asks about are superseded failures here."""
+        superseded = {
+            digest_of(event)
+            for event, failure in self._book.failed.values()
+            if isinstance(event, UserEvent) and failure.outdated == SUPERSEDED
+        }
+        for asked, entry in zip(question.items, answer.items, strict=True):
+            if not entry.receipt and asked.digest in superseded:
+                entry.is_superseded = True
+
+    def prepare_retry(self, event: Pending, *, is_forced: bool) -> None:
+        """Note that an operator is about to queue a failed event again."""
+        failure = self._book.failure_of(event) if isinstance(event, UserEvent) else None
+        if failure:
+            failure.is_guarded = not is_forced
+
+    async def check_newer(self, event: Pending) -> None:
+        """Before a retry, find out whether a newer event that has failed here has succeeded since.
+
+        Another member may have retried it with success. This member may have stopped asking for the
+        receipts of its failed events, so it fetches them now.
+        """
+        failed = self._book.failed_user_events()
+        await self._poller.fetch_receipts(other for other in failed if is_newer(other, than=event))
+        self.review()
+
+    def is_overtaken(self, event: Pending) -> bool:
+        """Return whether an event waits for an unforced retry, and has become outdated since.
+
+        Another member may have handled a newer event, even one that waits behind this one here.
+        """
+        failure = self._book.failure_of(event)
+        if failure is None or not failure.is_guarded:
+            return False
+        newer = (other for other in self._followed() if is_newer(other, than=event))
+        # A newer event stands in the way unless it has failed here too.
+        return bool(failure.outdated) or not all(map(self._book.failure_of, newer))
+
+    def withdraw_retry(self, event: Pending) -> bool:
+        """Call off a retry that `is_overtaken`; if True, the caller must dequeue the event."""
+        failure = self._book.failure_of(event)
+        if failure is None or not self.is_overtaken(event):
+            return False
+        failure.is_guarded = False
+        return True
+
+    def skip(self, events: Iterable[UserEvent]) -> None:
+        """Give each event a receipt, which ends it for all members."""
+        for event in events:
+            self._ledger.skip(event)
+        self._skipped()
+
+    async def announce_skips(self, events: Sequence[Logged]) -> list[str]:
+        """Tell all members of the skips of user events; return notes for the operator."""
+        users = [event for event in events if isinstance(event, UserEvent) and self.of(event)]
+        notes = [
+            f"{id_of(event)} was already handled" for event in users if not self.is_skipped(event)
+        ]
+        if len(users) < len(events):
+            notes.append("only current user events are skipped on the other members too")
+        if silent := sorted(await self.announce(users)):
+            names = names_text(silent)
+            notes.append(f"members that have not answered {names} may run it while cut off")
+        if users:
+            notes.append("a call that has begun on any member runs to its end, but is not repeated")
+        return notes
+
+    async def announce(self, events: Iterable[UserEvent]) -> set[str]:
+        """Give all members this one's own receipts of these events; return the silent members."""
+        own = as_bytes(self._agent.name)[:CALLER_MAX]
+        receipts = filter(None, map(self._ledger.receipt_of, events))
+        own_receipts = [receipt for receipt in receipts if receipt.caller == own]
+        return await self._poller.tell_all(own_receipts)
+
+    def _handled_at(self, event: UserEvent) -> float:
+        """Return the date of the call that has handled an event; its number is that date in ms."""
+        receipt = self._ledger.receipt_of(event)
+        return receipt.call / 1000 if receipt and receipt.call else inf

@@ -1,0 +1,249 @@
+"""`Poller`: sends a poll's questions to the other members, and gives the ledger their answers.
+
+n1 claims the deploy v1 in a cluster of 100. It asks one member, then two, then four, and stops at
+the first receipt or reason to wait. Only a member that goes on to call its hook must hear from all.
+If each member asked all the others at once, every event would cost at least 9,900 questions.
+A member that lacks the plugin gets one question, however many items the poll has.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from twisted.internet.defer import Deferred, gatherResults
+
+from serfd.agent import asking
+from serfd.agent.agent import Agent
+from serfd.agent.asking import NoAnswer, Topic
+from serfd.base.bounded import BoundedMap
+from serfd.events import MemberEvent, UserEvent
+from serfd.plugin_host.once.ledger import PAUSE, Ledger, Poll
+from serfd.plugin_host.once.messages import GOES_LAST, ITEMS_MAX, OnceAnswer, OnceQuestion, Purpose
+from serfd.plugin_host.once.outlook import Outlook
+from serfd.plugin_host.once.peers import Lack
+from serfd.plugin_host.once.sightings import Item, user_item
+from serfd.protocol.serf.recent_ring import RING_SIZE
+
+WAVE_MAX = 64
+"""Members are asked in waves of 1, 2, 4 … up to this size."""
+TOLD_MAX = 3
+"""A member tells this many others of its call at once, because it may end before they ask."""
+
+
+class Inquiry(NamedTuple):
+    """What members have said about failed user events, besides their receipts."""
+
+    superseded: set[UserEvent]
+    """The events of which some member knows that a newer one has been handled."""
+    silent: set[str]
+    """The living members that have not answered."""
+
+
+class Poller:
+    """Asks on behalf of one plugin."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        topic: Topic[OnceQuestion, OnceAnswer],
+        ledger: Ledger,
+        outlook: Outlook,
+        is_stopping: Callable[[], bool],
+    ) -> None:
+        self._agent = agent
+        self._topic = topic
+        self._ledger = ledger
+        self._outlook = outlook
+        self._is_stopping = is_stopping
+        self._from_state_exchange: deque[UserEvent] = deque(maxlen=RING_SIZE)
+        """These events may come from across a partition."""
+        self._from_failed: BoundedMap[bytes, None] = BoundedMap(RING_SIZE)
+        """The digests of the user events that a failed member has gossiped, here or elsewhere."""
+        self._out_of_reach: set[str] = set()
+        """The failed members that have been silent since the `_covered` events came."""
+        self._covered: set[UserEvent] = set()
+        """The user events that were waiting when the failed members were last asked anew."""
+
+    def note_fetched(self, event: UserEvent) -> None:
+        """Note a user event that has come with a state exchange, and not by gossip."""
+        self._from_state_exchange.append(event)
+
+    def note_from_failed(self, digest: bytes) -> None:
+        """Note a user event that a member has gossiped while it was listed as failed."""
+        self._from_failed[digest] = None
+
+    def is_from_failed(self, digest: bytes) -> bool:
+        """Return whether an item is among the latest that a failed member has gossiped."""
+        return digest in self._from_failed
+
+    async def ask_before_call(
+        self, poll: Poll, event: MemberEvent | UserEvent, waiting: Callable[[], Iterable[object]]
+    ) -> None:
+        """Ask the living members, and last the failed ones if the event may be from their side.
+
+        A healing partition brings the other side's events before it revives the members. The poll
+        waits for a silent one only if it turns out to live. Its silence also counts for the events
+        that were `waiting` by then, so that a burst is delayed only once.
+        """
+        living, spared = await self._ask_living(poll)
+        # The event may be from the other side if a state exchange or a failed member brought it.
+        is_foreign = event in self._from_state_exchange or self.is_from_failed(poll.items[0].digest)
+        if is_foreign:  # one that lacked the plugin may have got it there
+            await self._ask_until_decided(poll, spared)
+        if is_foreign and poll.open_items and not poll.must_wait:
+            # An event that came after the last asking may show that the network is back, so the
+            # earlier silences do not count for it.
+            if event not in self._covered:
+                self._covered = {other for other in waiting() if isinstance(other, UserEvent)}
+                self._out_of_reach.clear()
+            failed = [name for name in self._outlook.not_left() if name not in living][:WAVE_MAX]
+            unasked = [name for name in failed if name not in self._out_of_reach]
+            await self._ask_together(poll, unasked)
+            self._ledger.review(poll)
+
+    async def check(self, event: MemberEvent | UserEvent) -> Poll:
+        """Ask what has become of an event, without claiming it."""
+        poll = self._ledger.begin(Purpose.CHECK, event, self._agent.reactor.seconds())
+        await self._ask_living(poll)
+        return poll
+
+    async def check_briefly(self, event: MemberEvent) -> Poll:
+        """Do as `check` does, but ask only a few members."""
+        poll = self._ledger.begin(Purpose.CHECK, event, self._agent.reactor.seconds())
+        await self._ask_together(poll, sorted(self._outlook.others())[:TOLD_MAX])
+        return poll
+
+    async def fetch_receipts(self, events: Iterable[UserEvent]) -> None:
+        """Ask all members that have the plugin for the receipts of these events."""
+        poll = Poll(Purpose.CHECK, list(map(user_item, events)))
+        for wave in _in_waves(self._ledger.peers.known):
+            await self._ask_together(poll, wave)
+
+    async def inquire(self, events: Iterable[UserEvent], members: set[str]) -> Inquiry:
+        """Ask members what has become of failed events, and give the ledger their receipts.
+
+        The ledger is not told of silent members, as that would shorten a claim's wait for them.
+        """
+        event_of = {user_item(event): event for event in events}
+        poll = Poll(Purpose.CHECK, list(event_of))
+        found = Inquiry(set(), set())
+
+        async def ask(member: str) -> None:
+            for items in _in_parts(poll.open_items):
+                answer = await self._request(member, poll, items)
+                if answer is NoAnswer.SILENT:
+                    found.silent.add(member)
+                if isinstance(answer, NoAnswer) or len(answer.items) != len(items):
+                    return
+                self._ledger.answered(poll, member, items, answer, self._agent.reactor.seconds())
+                for item, entry in zip(items, answer.items, strict=True):
+                    if entry.is_superseded:
+                        found.superseded.add(event_of[item])
+
+        for wave in _in_waves(members & self._outlook.others()):
+            await gatherResults([Deferred.fromCoroutine(ask(member)) for member in wave])
+        return found
+
+    async def claim_last(self, event: MemberEvent | UserEvent) -> Poll:
+        """Ask whether an event is free, without getting in the way of any member that claims it."""
+        # Begun as a check, so that the ledger does not defend it as this node's claim. It is sent
+        # as a claim, because only the answers to a claim say whose turn it is.
+        poll = self._ledger.begin(Purpose.CHECK, event, self._agent.reactor.seconds())
+        poll.purpose = Purpose.CLAIM
+        poll.failures = GOES_LAST  # of two claims, the one with fewer failures goes first
+        await self._ask_living(poll)
+        return poll
+
+    def tell(self, items: list[Item]) -> None:
+        """Tell some members that this node's hook has handled these items."""
+        for member in sorted(self._ledger.peers.known)[:TOLD_MAX]:
+            for part in _in_parts(items):
+                _ = self._request(member, Poll(Purpose.DONE, items), part)
+
+    async def tell_all(self, items: list[Item]) -> set[str]:
+        """Give receipts to all living members; return the silent members, and the failed ones."""
+        poll = Poll(Purpose.DONE, items)
+        reached = self._outlook.others()
+        lacking: set[str] = set()
+        for part in _in_parts(items):
+            for wave in _in_waves(reached - lacking):
+                said = await gatherResults([self._request(member, poll, part) for member in wave])
+                for member, answer in zip(wave, said, strict=True):
+                    if answer is NoAnswer.SILENT:
+                        reached.remove(member)
+                    elif isinstance(answer, NoAnswer):
+                        lacking.add(member)
+        return set(self._outlook.not_left()) - reached if items else set()
+
+    async def _ask_living(self, poll: Poll) -> tuple[set[str], list[str]]:
+        """Ask until no item is open, there is a reason to wait, or all members have answered.
+
+        Returns the other members that lived when the poll began, and the bystanders among them.
+        """
+        living = self._outlook.others()
+        if self._out_of_reach:
+            # Forget the silence of the members that have returned or left.
+            self._out_of_reach &= set(self._outlook.not_left()) - living
+        promising_first = self._ledger.whom_to_ask(poll, living)
+        bystanders = self._ledger.peers.bystanders(
+            self._agent.reactor.seconds(), self._incarnations
+        )
+        names = [name for name in promising_first if name not in bystanders]
+        await self._ask_until_decided(poll, names)
+        return living, sorted(bystanders)
+
+    def _incarnations(self, member: str) -> tuple[int, int]:
+        return self._agent.incarnation(self._agent.name), self._agent.incarnation(member)
+
+    async def _ask_until_decided(self, poll: Poll, names: Sequence[str]) -> None:
+        size = 1
+        while names and poll.open_items and not poll.must_wait:
+            wave = names[:size]
+            names = names[size:]
+            size = min(2 * size, WAVE_MAX)
+            await self._ask_together(poll, wave)
+        self._ledger.review(poll)
+
+    async def _ask_together(self, poll: Poll, names: Iterable[str]) -> None:
+        open_items = poll.open_items
+        asked = [Deferred.fromCoroutine(self._ask(poll, name, open_items)) for name in names]
+        await gatherResults(asked)
+
+    async def _ask(self, poll: Poll, member: str, open_items: Sequence[Item]) -> None:
+        """Ask one member about the open items, and repeat the question if it may have been lost."""
+        ledger = self._ledger
+        lack = Lack(self._agent.reactor.seconds(), self._incarnations(member))
+        for items in _in_parts(open_items):
+            while (answer := await self._request(member, poll, items)) is NoAnswer.SILENT:
+                if not self._outlook.is_living(member):
+                    # A member that is listed as failed is not waited for.
+                    self._out_of_reach.add(member)
+                    return
+                # Under packet loss, one silence must not void the answers of all the others.
+                if poll.must_wait or not ledger.peers.spend_repeat(member):
+                    ledger.was_silent(poll, member)
+                    return
+            now = self._agent.reactor.seconds()
+            if isinstance(answer, NoAnswer):  # it lacks the plugin or the option
+                ledger.answered(poll, member, items, None, now)
+                ledger.peers.note_lacking(member, lack)
+                return
+            ledger.answered(poll, member, items, answer, now)
+            if answer.is_from_failed:
+                self.note_from_failed(items[0].digest)
+
+    def _request(
+        self, member: str, poll: Poll, items: Sequence[Item]
+    ) -> Deferred[OnceAnswer | NoAnswer]:
+        now = self._agent.reactor.seconds()
+        question = self._ledger.question(poll, items, now, is_stopping=self._is_stopping())
+        return asking.request(self._agent, member, self._topic, question, timeout=PAUSE)
+
+
+def _in_waves(members: Iterable[str]) -> Iterator[list[str]]:
+    names = sorted(members)
+    return (names[start : start + WAVE_MAX] for start in range(0, len(names), WAVE_MAX))
+
+
+def _in_parts(items: Sequence[Item]) -> Iterator[Sequence[Item]]:
+    return (items[start : start + ITEMS_MAX] for start in range(0, len(items), ITEMS_MAX))

@@ -1,0 +1,111 @@
+"""`ReceiptsFile`: keeps the receipts of user events across a restart.
+
+Why they must be stored: suppose that the event "deploy v2" has superseded "deploy v1", and then the
+members restart one by one. A member that was down throughout returns with v1 still to handle.
+Without this file, nobody could tell it that v2 has run and that v1 must not.
+
+The file also tells whether the previous daemon stopped cleanly, or was killed or lost power.
+"""
+
+from pathlib import Path
+from typing import Annotated
+
+from msgspec import Meta, Struct
+from twisted.internet.defer import Deferred, succeed
+
+from serfd.agent.agent import Agent
+from serfd.plugin_host.once.ledger import PAUSE, Ledger
+from serfd.plugin_host.once.messages import NUMBER_MAX
+from serfd.plugin_host.once.sightings import Item
+from serfd.system.net.timer import Timer
+from serfd.system.storage.state_file import StateFile
+
+FOLDER = "once.d"
+"""The folder in `state_dir` that has one such file per plugin. No plugin can have this name."""
+
+
+class Row(Struct, frozen=True, gc=False):
+    """One receipt, with the fields of its `Item`."""
+
+    digest: bytes  # the hash that identifies the event
+    ltime: int | None  # its Lamport time
+    name: bytes | None  # the hash of its name, if a newer event of that name may supersede it
+    call: Annotated[int, Meta(ge=0, le=NUMBER_MAX)] | None  # the number of the hook's call for it
+    caller: bytes  # the name of the member that has made that call
+
+
+class Stored(Struct, frozen=True):
+    """The content of the file."""
+
+    receipts: list[Row] = []
+    is_complete: bool = True
+    """Whether the daemon stopped cleanly. False while it runs, so that a crash leaves it false.
+
+    It also stays false if the daemon stops before `RollCall` has reported the members that did not
+    return after a power cut, so that the next daemon reports them."""
+
+
+class ReceiptsFile:
+    """Loads and saves the file of one plugin.
+
+    Receipts are stored only if the node has a snapshot. They identify events by Lamport time, and
+    without a snapshot that clock starts over at each restart. `is_complete` is stored either way.
+    """
+
+    def __init__(self, agent: Agent, plugin: str, state_dir: Path | None, ledger: Ledger) -> None:
+        """Give the ledger what an earlier daemon has stored."""
+        self._ledger = ledger
+        intake = agent.event_intake
+        self._stores_receipts = intake.outlasts_restart
+        path = None if state_dir is None else state_dir / FOLDER / f"{plugin}.json"
+        self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)
+        self._file.problem.connect(agent.report_problem)
+        self._timer = Timer(agent.reactor, self._file.save_soon)
+        stored = self._file.read(Stored) or Stored()
+        self.has_ended_abruptly = not stored.is_complete
+        """Whether the last daemon with this plugin was killed, or lost its power."""
+        self._is_complete = False
+        self._timer.set(0.0)  # record at once that a daemon is running
+        # Drop receipts that are ahead of the Lamport clock. If it has gone back, as it does after a
+        # leave, they could be mistaken for those of new events.
+        ledger.restore(
+            Item(
+                row.digest,  # the item's `subject`, which for a user event is its digest
+                row.digest,
+                call=row.call,
+                caller=row.caller,
+                ltime=row.ltime,
+                name=row.name,
+            )
+            for row in stored.receipts
+            if self._stores_receipts and row.ltime is not None and row.ltime < intake.next_ltime
+        )
+
+    def save_soon(self) -> None:
+        """Write the receipts within `PAUSE` seconds."""
+        if self._stores_receipts:
+            self._timer.set_within(PAUSE)
+
+    def save_in_time(self) -> Deferred[str]:
+        """Write the receipts now; fires with "" on success, or else with the error message."""
+        return self._file.save_in_time() if self._stores_receipts else succeed("")
+
+    def stop(self, *, is_complete: bool) -> Deferred[str]:
+        """Write the file a last time, with this `Stored.is_complete`; fires when that is done."""
+        self._is_complete = is_complete
+        self._timer.cancel()
+        self._file.save_soon()
+        return self._file.stop().addCallback(self._withdraw_problem)
+
+    def _withdraw_problem(self, failure: str) -> str:
+        """Stop listing a write error as a problem, since a reload may have removed the plugin."""
+        self._file.problem.set(None)
+        return failure
+
+    def _stored(self) -> Stored:
+        receipts = self._ledger.replacements.receipts() if self._stores_receipts else ()
+        rows = [
+            Row(receipt.digest, receipt.ltime, receipt.name, receipt.call, receipt.caller)
+            for receipt in receipts
+        ]
+        return Stored(rows, self._is_complete)

@@ -1,0 +1,69 @@
+"""`RollCall`: reports the members that stay away after all have lost their power together.
+
+Nobody has seen those fail, so no event says so. The members get `MEETING_TIME` to return. Those
+that are still absent then are reported in a made-up `member-failed` event.
+
+The `Gate` begins a roll call if this node's last daemon has ended abruptly. But perhaps only this
+node has crashed, and the others have handled those failures meanwhile. So it asks a few members
+about that. It does so as soon as it has met them, since they too may be gone when `MEETING_TIME` is
+over.
+"""
+
+from collections.abc import Callable
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.agent import Agent
+from serfd.agent.outages.rules import MEETING_TIME
+from serfd.events import Member, MemberEvent, MemberEventKind
+from serfd.plugin_host.once.ledger import PAUSE, Poll
+from serfd.plugin_host.once.poller import Poller
+from serfd.system.net.timer import Timer
+
+
+class RollCall:
+    """Does nothing until `begin` is called."""
+
+    def __init__(self, agent: Agent, poller: Poller, report: Callable[[MemberEvent], None]) -> None:
+        """`report` takes the failure of the absent members."""
+        self._agent = agent
+        self._poller = poller
+        self._report = report
+        self._timer = Timer(agent.reactor, self._look)
+        self._due_at = agent.reactor.seconds() + MEETING_TIME
+        self._has_asked = False
+        self._reported_elsewhere: set[str] = set()
+
+    def begin(self) -> None:
+        """Report the absent members after `MEETING_TIME`, or when this node can tell after that."""
+        self._timer.set(PAUSE)
+
+    def cancel(self) -> bool:
+        """Report nobody; return whether some member was still to be reported."""
+        was_due = self._timer.is_set and bool(self._absent())
+        self._timer.cancel()
+        return was_due
+
+    def _absent(self) -> tuple[Member, ...]:
+        absentees = self._agent.outages.absentees()
+        return tuple(member for member in absentees if member.name not in self._reported_elsewhere)
+
+    def _look(self) -> None:
+        """Report the absent members if that is due; until then, look again after `PAUSE`."""
+        absent = self._absent()
+        if not absent:
+            return
+        event = MemberEvent(MemberEventKind.FAILED, absent)
+        can_tell = not self._agent.outages.doubt
+        if can_tell and self._agent.reactor.seconds() > self._due_at:
+            self._report(event)
+            return
+        self._timer.set(PAUSE)
+        if can_tell and not self._has_asked:
+            self._has_asked = True
+            _ = Deferred.fromCoroutine(self._poller.check_briefly(event)).addCallback(self._asked)
+
+    def _asked(self, poll: Poll) -> None:
+        self._reported_elsewhere = {
+            item.member.name for item in poll.items if item.member and item.call
+        }

@@ -1,0 +1,92 @@
+"""`CallerStanding`: what follows for this member from the failures of its own hook. It has no I/O.
+
+The hook of n1 hangs until its timeout, while that of n2 works. If n1 kept winning the claims, each
+event would wait for that timeout. So after a failure, n1 lets the others go first. If n2 keeps
+succeeding with the events that have failed on n1, the fault is on n1, whose status then says so.
+"""
+
+from math import inf
+
+from serfd.agent.mailbox import MAILBOX_SIZE
+from serfd.base.bounded import BoundedMap
+from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
+from serfd.plugin_host.hook_calls import FAILURES_MAX, HookResult, Outcome
+from serfd.plugin_host.once.ledger import PAUSE
+
+YIELDS_MAX = 10
+"""After a failed call that took longer than `PAUSE`, the others go first for this many events.
+After a quicker one, which has delayed little, they do so for one event."""
+
+
+class CallerStanding:
+    """Times are in seconds on the reactor's clock, and an event is known by a digest."""
+
+    def __init__(self) -> None:
+        self._events_to_yield = 0
+        self._failed_here: BoundedMap[bytes, set[bytes]] = BoundedMap(MAILBOX_SIZE)
+        """The events that have failed here, each with the other members on which it has too."""
+        self._outdone_in_a_row = 0
+        """Events in a row that have failed here, and then succeeded at once on another member."""
+        self.is_quick = False
+        """Whether the last call has succeeded within `PAUSE`."""
+        self._postponed_at = inf
+        """When the hook first postponed the event that is at the head of the mailbox."""
+
+    @property
+    def yields(self) -> bool:
+        """Whether this member lets the others go first."""
+        return self._events_to_yield > 0
+
+    @property
+    def keeps_failing(self) -> bool:
+        """Whether the fault is on this member. An outage of all members' hooks does not count."""
+        return self._outdone_in_a_row >= FAILURES_MAX
+
+    @property
+    def is_troubled(self) -> bool:
+        """Whether this member's hook has postponed its oldest event, or has failed of late."""
+        return self._postponed_at < inf or bool(self._failed_here)
+
+    def keeps_turn(self, now: float) -> bool:
+        """Return whether the others still wait for this member. A hook may postpone for ever."""
+        return now < self._postponed_at + HOLD_UP_MAX
+
+    def called(self, digest: bytes, result: HookResult, *, began_at: float, now: float) -> None:
+        """Note how this member's hook has ended for an event."""
+        self.is_quick = result.outcome is Outcome.DONE and now <= began_at + PAUSE
+        if result.outcome is Outcome.DONE:
+            self.forgive()
+        # A hook that only postpones its event has not failed.
+        elif result.retry_in is None:
+            self._failed_here.setdefault(digest, set())
+            self._events_to_yield = YIELDS_MAX if now > began_at + PAUSE else 1
+
+    def postponed(self, now: float) -> None:
+        """Note that the event at the head of the mailbox waits for another call."""
+        self._postponed_at = min(self._postponed_at, now)
+
+    def failed_elsewhere(self, digest: bytes, member: bytes) -> None:
+        """Note that an event has failed on another member too."""
+        if digest in self._failed_here:
+            self._failed_here[digest].add(member)
+
+    def handled_elsewhere(self, digest: bytes, member: bytes) -> None:
+        """Note that another member has handled an event."""
+        if digest in self._failed_here:
+            # If it had failed on that member too, the fault was probably not on this one.
+            if member not in self._failed_here.pop(digest):
+                self._outdone_in_a_row += 1
+        elif self._events_to_yield:
+            # This member has let the event go, so it shows nothing about this member's hook.
+            self._events_to_yield -= 1
+        elif not self.keeps_failing:  # or brief outages that are months apart would add up
+            self._outdone_in_a_row = 0
+
+    def moved_on(self) -> None:
+        """Note that the event at the head of the mailbox has left it for good."""
+        self._postponed_at = inf
+
+    def forgive(self) -> None:
+        """Forget all failures, because the hook has worked or the operator has reloaded."""
+        self._events_to_yield = self._outdone_in_a_row = 0
+        self._failed_here.clear()

@@ -1,0 +1,185 @@
+"""The rows and the notes that `serfctl deliveries` lists for one plugin.
+
+The brief list is that of all plugins together.
+"""
+
+from collections.abc import Container, Iterator
+
+from msgspec import UNSET, Struct, UnsetType
+
+from serfd.agent.mailbox import Lost
+from serfd.base.text import cut
+from serfd.events import MemberEvent, ServiceEvent, UserEvent
+from serfd.plugin_host.delivery.deliveries import Deliveries
+from serfd.plugin_host.delivery.logbook import id_of
+from serfd.plugin_host.delivery.logbook_entries import FailedCalls, Logged, Occasion
+from serfd.plugin_host.loading.building import LoadedPlugin
+from serfd.plugin_host.triage.triage import Triage
+
+BRIEF_MAX = 20
+"""The list of all plugins has this many failed events of each, and as many waiting ones."""
+PAYLOAD_MAX = 1024
+"""The most characters of a payload in the list."""
+NAMES_MAX = 64
+"""The most members that the list names for one event."""
+
+# In these texts, {} stands for the plugin's name.
+_FOR_POSTS = "Retrying a user event needs once = true in [plugins.{}], without in_order = false"
+_ADVICE_IF_BLIND = {
+    "webhook": f"successful posts are not listed. {_FOR_POSTS}",
+}
+
+
+class DeliveryRow(Struct):
+    """One event of one plugin; docs/spec/deliveries.md describes the fields."""
+
+    plugin: str
+    id: str
+    state: str
+    age: int | None
+    attempts: int
+    error: str
+    event: str = "user"
+    name: str = ""
+    payload: str = ""
+    members: list[str] = []
+    by: str = ""
+    waits_for: str = ""
+    outdated: str = ""
+    # Most rows lack these:
+    script: str | UnsetType = UNSET
+    pid: int | UnsetType = UNSET
+    script_age: int | UnsetType = UNSET
+    in_background: bool | UnsetType = UNSET
+
+
+def rows_of(
+    plugin: LoadedPlugin, deliveries: Deliveries, triage: Triage, *, is_brief: bool
+) -> Iterator[DeliveryRow]:
+    """Yield a plugin's ended, failed, running and waiting events."""
+    yield from _ended_rows(plugin, deliveries, triage)
+    yield from _failed_rows(plugin, triage, is_brief=is_brief)
+    yield from _unfinished_rows(plugin, triage, deliveries.open, is_brief=is_brief)
+
+
+def notes_of(
+    plugin: LoadedPlugin, deliveries: Deliveries, triage: Triage, *, is_brief: bool
+) -> Iterator[str]:
+    """Yield a sentence about each thing that `rows_of` leaves out."""
+    book = triage.logbook
+    has_advice = plugin.options.plugin in _ADVICE_IF_BLIND
+    if book.is_blind and (has_advice or not is_brief):
+        yield why_blind(plugin)
+    if plugin.options.resync_members and any(deliveries.errors):
+        yield "resync_members repeats the changes of members that have failed; see serfctl status"
+    more_failed = max(0, len(triage.failed) - BRIEF_MAX)
+    more_queued = max(0, len(triage.unfinished) - BRIEF_MAX)
+    more = more_failed + more_queued
+    if is_brief and more:
+        yield f"{more} more events; run serfctl deliveries {plugin.name}"
+    if book.failed and book.forgotten:
+        yield f"{book.forgotten} older failures are no longer listed"
+
+
+def why_blind(plugin: LoadedPlugin) -> str:
+    """Return why a bundled plugin's events cannot be retried or skipped, and what allows that."""
+    otherwise = "this plugin repeats and reports its failures itself; see serfctl plugins"
+    return _ADVICE_IF_BLIND.get(plugin.options.plugin, otherwise).format(plugin.name)
+
+
+def why_refused(plugin: LoadedPlugin) -> str:
+    """Return `why_blind` as the answer to a retry or a skip."""
+    if plugin.options.plugin == "webhook":
+        return f"its failed posts cannot be retried or skipped. {_FOR_POSTS.format(plugin.name)}"
+    return why_blind(plugin)
+
+
+def _ended_rows(plugin: LoadedPlugin, deliveries: Deliveries, triage: Triage) -> list[DeliveryRow]:
+    own_name = plugin.agent.name
+    listed: list[Logged] = []
+    rows = []
+    for ended in triage.ended:
+        # With `once`, the cluster knows better than this member how an event has ended.
+        shared_outcome = deliveries.outcome(ended.event)
+        if shared_outcome and ended.event in listed:
+            # The event has ended twice in the logbook: when another member's receipt for it came,
+            # and when its retry reached the head of this member's queue. It is listed once.
+            continue
+        listed.append(ended.event)
+        state, member = shared_outcome or (ended.ending, own_name)
+        row = _row(plugin, ended.event, state, ended.time, ended.failed_calls)
+        row.by = member
+        if state == "handled" and member == own_name:
+            row.attempts += 1  # the call that has succeeded
+        rows.append(row)
+    return rows
+
+
+def _failed_rows(plugin: LoadedPlugin, triage: Triage, *, is_brief: bool) -> list[DeliveryRow]:
+    book = triage.logbook
+    rows = []
+    for run in book.silent_exits:
+        rows.append(_row(plugin, run.event, "failed", run.time, FailedCalls(1, run.error)))
+    listed = triage.failed[-BRIEF_MAX:] if is_brief else triage.failed
+    for event, failure in listed:
+        calls = FailedCalls(failure.attempts, failure.error)
+        row = _row(plugin, event, "failed", failure.time, calls)
+        if book.may_change(event):
+            row.outdated = triage.why_outdated(event)
+        rows.append(row)
+    if book.is_blind:
+        # Put the silent exits between the other failures, the oldest first.
+        rows.sort(key=lambda row: row.age or 0, reverse=True)
+    return rows
+
+
+def _unfinished_rows(
+    plugin: LoadedPlugin, triage: Triage, open_keys: Container[int], *, is_brief: bool
+) -> Iterator[DeliveryRow]:
+    for entry in triage.unfinished[: BRIEF_MAX if is_brief else None]:
+        calls = triage.logbook.failed_calls(entry.event, entry.key)
+        state = "running" if entry.is_running else "waiting"
+        row = _row(plugin, entry.event, state, entry.since, calls)
+        row.waits_for = entry.waits_for
+        # A script that has outlasted its failed hook belongs to a call that was counted.
+        if entry.is_running and (entry.key or not row.attempts):
+            row.attempts += 1
+        if not entry.key or entry.key in open_keys:
+            row.in_background = True
+        # A script that is still starting has the id 0, which `kill` takes for the caller's group.
+        pid = entry.run and entry.run.find_pid()
+        if entry.run and pid:
+            row.script = entry.run.script
+            row.pid = pid
+            row.script_age = max(0, int(plugin.agent.wall_clock() - entry.run.began))
+        yield row
+
+
+def _row(
+    plugin: LoadedPlugin, event: Logged, state: str, time: float | None, calls: FailedCalls
+) -> DeliveryRow:
+    age = None if time is None else max(0, int(plugin.agent.wall_clock() - time))
+    row = DeliveryRow(
+        plugin=plugin.name,
+        id=id_of(event),
+        state=state,
+        age=age,
+        attempts=calls.attempts,
+        error=calls.last_error,
+    )
+    match event:
+        case UserEvent():
+            row.name = cut(event.name)
+            row.payload = cut(event.payload.decode(errors="backslashreplace"), PAYLOAD_MAX)
+        case MemberEvent():
+            row.event = event.name
+            row.members = [member.name for member in event.members[:NAMES_MAX]]
+        case ServiceEvent():
+            row.event = "service-changed"
+            row.members = [change.instance.member.name for change in event.changes[:NAMES_MAX]]
+        case Occasion():
+            row.event = event.event
+            row.name = event.name
+        case Lost():
+            row.event = "events-lost"
+    return row

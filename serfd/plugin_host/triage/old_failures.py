@@ -1,0 +1,106 @@
+"""Moves the failed events of former formats into a plugin's journal.
+
+The formats 14 and 15 have them in `deliveries.d/PLUGIN.json`, which is deleted once the journal has
+them. Earlier ones have only lines without an id in `set-aside.jsonl`. That file belongs to the
+plugin's author, and stays.
+"""
+
+import json
+import os
+from collections import deque
+from collections.abc import Iterable
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+
+import msgspec
+
+from serfd.agent.agent import Agent
+from serfd.plugin_host.delivery import set_aside
+from serfd.plugin_host.delivery.logbook import FAILED_MAX, Logbook
+from serfd.plugin_host.delivery.logbook_entries import Failure
+from serfd.plugin_host.durable.mailbox import DurableMailbox
+from serfd.plugin_host.triage.failure_rows import FailureRows, event_in
+from serfd.system.storage.state_file import StateFile
+
+FOLDER = "deliveries.d"
+_OLDER_RELEASE = "an older release has run since, and has not noted what followed"
+
+
+class _ReadFailure(Failure):
+    def __post_init__(self) -> None:
+        """Raise ValueError if the event is unreadable, so that only this entry is left out."""
+        event_in(self)
+
+
+class _StoredFailures(msgspec.Struct):
+    failed: list[_ReadFailure] = []
+    forgotten: int = 0
+    adopted_until: float = 0.0
+    older_start: str = ""
+
+
+def adopt_old_failures(
+    agent: Agent, folder: Path, book: Logbook, rows: FailureRows, mailbox: DurableMailbox
+) -> None:
+    """Add them to the logbook. `folder` is the plugin's `state_dir`."""
+    path = folder.parent / FOLDER / f"{folder.name}.json"
+    file = StateFile(path, _StoredFailures, agent.in_thread, agent.reactor)
+    file.problem.connect(agent.report_problem)
+    stored = file.read(_StoredFailures)
+    failures: list[Failure] = []
+    if stored is not None:
+        rows.takes_new = True
+        rows.adopted_until = max(rows.adopted_until, stored.adopted_until)
+        book.forgotten = max(book.forgotten, stored.forgotten)
+        failures += stored.failed
+    if rows.takes_new:
+        failures += _only_set_aside(folder / set_aside.FILE, book, rows)
+    for failure in failures:
+        event = event_in(failure)
+        failure.is_guarded = failure.is_guarded and event in list(mailbox)
+        book.add(event, failure)
+    if stored is not None:
+        rows.write()
+        has_unknown_parts = file.problem.current is not None
+
+        def synced(failure: str) -> None:
+            if not failure and not mailbox.journal.problem.current:
+                _ = agent.in_thread(_retire, path, is_kept=has_unknown_parts)
+
+        _ = mailbox.journal.synced().addCallback(synced)
+
+
+def _retire(path: Path, *, is_kept: bool) -> None:
+    with suppress(OSError):
+        if is_kept:
+            path.replace(path.with_suffix(".unreadable"))
+        else:
+            path.unlink()
+            os.rmdir(path.parent)  # which fails until the last plugin's file is gone
+
+
+def _only_set_aside(path: Path, book: Logbook, rows: FailureRows) -> Iterable[Failure]:
+    """Return the events that have only been set aside, unless they were adopted before."""
+    found = deque[Failure](maxlen=FAILED_MAX)
+    after = rows.adopted_until
+    with suppress(OSError), path.open("rb") as lines:
+        for line in lines:
+            failure = _failure_without_id(line, after=after)
+            if failure is None:
+                continue
+            if len(found) == FAILED_MAX:
+                book.forgotten += 1
+            rows.adopted_until = max(rows.adopted_until, failure.time)
+            found.append(failure)
+    return found
+
+
+def _failure_without_id(line: bytes, *, after: float) -> Failure | None:
+    """Return the failure in a line of `set-aside.jsonl`, if it has no id and is after `after`."""
+    with suppress(ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        row = json.loads(line)
+        if "id" not in row and after < row["time"] < inf:
+            event = json.dumps(row["event"])
+            return _ReadFailure(event, float(row["time"]), outdated=_OLDER_RELEASE)
+    return None

@@ -1,0 +1,76 @@
+"""`Context`: all that a component of the protocol may use of the world outside it."""
+
+import logging
+from random import Random
+
+from serfd.base.bounded import Sizes
+from serfd.base.limits import LimitedLog, event_lines
+from serfd.base.metrics import Metrics
+from serfd.protocol.effects import Effect, NonceSource
+from serfd.protocol.timers import Time, TimedCalls
+
+
+class Log:
+    """A logger that writes the lines that strangers can cause at a limited rate.
+
+    A `kind` is one of a few fixed names in the code, never derived from a stranger's input.
+    """
+
+    __slots__ = ("_limited", "_member_lines", "_time", "debug", "error", "info", "log", "warning")
+
+    def __init__(self, log: logging.Logger, time: Time) -> None:
+        self._time = time
+        self._limited = LimitedLog(log)
+        self._member_lines = event_lines(log)
+        self.log = log.log
+        self.debug = log.debug
+        self.info = log.info
+        self.warning = log.warning
+        self.error = log.error
+
+    def limited(self, level: int, kind: str, line: str, *args: object) -> None:
+        """Log a line that a stranger can cause: at most one a second of each `kind`."""
+        self._limited(level, kind, self._time.now, line, *args)
+
+    def warn_limited(self, kind: str, line: str, *args: object) -> None:
+        """Log a warning that a stranger can cause: at most one a second of each `kind`."""
+        self.limited(logging.WARNING, kind, line, *args)
+
+    def error_limited(self, kind: str, line: str, *args: object) -> None:
+        """Log an error that a stranger can cause: at most one a second of each `kind`."""
+        self.limited(logging.ERROR, kind, line, *args)
+
+    def member(self, kind: str, line: str, *args: object) -> None:
+        """Log what happened to a member, unless too many lines of this `kind` were logged."""
+        self._member_lines(logging.INFO, kind, self._time.now, line, *args)
+
+
+class Context:
+    """The time, timers, randomness, effects, metrics, log and sizes of one layer of a node.
+
+    Each layer has its own timers and its own log. All the rest is shared by the whole node.
+    """
+
+    __slots__ = ("effects", "log", "metrics", "nonce", "rng", "sizes", "time", "timers")
+
+    def __init__(
+        self, *, time: Time, rng: Random, nonce: NonceSource, metrics: Metrics, log: logging.Logger
+    ) -> None:
+        self.time = time
+        self.rng = rng
+        self.nonce = nonce
+        self.metrics = metrics
+        self.log = Log(log, time)
+        self.timers = TimedCalls()
+        self.effects: list[Effect] = []
+        """What the node wants done, in order. Components append; `Node` takes them out."""
+        self.sizes = Sizes()
+
+    def for_layer(self, log: logging.Logger) -> "Context":
+        """Return the context for another layer of the same node."""
+        other = Context(
+            time=self.time, rng=self.rng, nonce=self.nonce, metrics=self.metrics, log=log
+        )
+        other.effects = self.effects
+        other.sizes = self.sizes
+        return other

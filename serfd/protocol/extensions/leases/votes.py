@@ -1,0 +1,245 @@
+"""`Votes`: carries ballots and votes between this node and other members."""
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+
+from msgspec import Struct
+
+from serfd.base.bounded import BoundedMap
+from serfd.protocol.context import Context
+from serfd.protocol.effects import Address, Notify
+from serfd.protocol.extensions.leases.voter import KEYS_MAX, Memory, TableFullError, Voter
+from serfd.protocol.gossip.acks import ROUND_TRIP_MAX, AwaitedAcks
+from serfd.protocol.gossip.dropped_input import DroppedInput
+from serfd.protocol.gossip.member_table import MemberTable
+from serfd.protocol.gossip.peer import Peer
+from serfd.protocol.gossip.prober import Prober
+from serfd.protocol.gossip.sender import Sender
+from serfd.protocol.gossip.symptoms import Symptoms
+from serfd.protocol.wire.ballots import (
+    BUNDLE_MAX,
+    PART_OVERHEAD,
+    Ballot,
+    Vote,
+    decode_bundle,
+    decode_vote,
+    decode_votes,
+    encode_ballot,
+    encode_vote,
+    encode_votes,
+    is_later_ballot,
+    is_later_vote,
+)
+from serfd.protocol.wire.swim_messages import Ack, Ping, encode
+
+__all__ = ["Ballot", "Vote", "Votes"]
+
+ASKED_MAX = 4096
+"""Pings with one ballot whose acks a node waits for; beyond that, it forgets the oldest."""
+BUNDLES_MAX = 512
+"""The most pings with several ballots whose acks a node waits for."""
+BUNDLING_MAX = 1024
+"""Voters of which a node remembers that they read bundles."""
+_FIELD_OVERHEAD = 40
+"""Bytes for the sequence number, and around the ballots in a ping or the votes in an ack."""
+
+Voted = Callable[[Vote], None]
+
+
+class _OpenBallot(Struct, frozen=True):
+    """A ballot, and the function that gets the vote on it."""
+
+    ballot: Ballot
+    voted: Voted
+
+
+class _Bundle:
+    """The ballots that one ping takes to a voter."""
+
+    def __init__(self, peer: Peer, room: int) -> None:
+        self.peer = peer
+        self.bytes_left = room
+        self.open_ballots: list[_OpenBallot] = []
+        self.encoded: list[bytes] = []
+
+
+class Votes:
+    """Sends this node's ballots, and answers those of other members.
+
+    The ballots of one moment go to a voter together, once it has shown that it reads bundles.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        table: MemberTable,
+        *,
+        acks: AwaitedAcks,
+        prober: Prober,
+        sender: Sender,
+        dropped: DroppedInput,
+        symptoms: Symptoms,
+        find_member: Callable[[str], Peer | None],
+        message_max: int,
+    ) -> None:
+        """`find_member` must find a member even if gossip's `table` has forgotten it.
+
+        Such a member is still asked and answered, because its packets may get through again.
+        """
+        self._context = context
+        self._table = table
+        self._prober = prober
+        self._sender = sender
+        self._dropped = dropped
+        self._symptoms = symptoms
+        self._find_member = find_member
+        self._room = message_max - _FIELD_OVERHEAD
+        self.voter = Voter(table.local.name, context.time.now)
+        context.sizes.add("leases", self.voter, KEYS_MAX)
+        self._single_pings = acks.open_pings("ballots", ASKED_MAX, self._acked)
+        self._bundle_pings = acks.open_pings("bundles of ballots", BUNDLES_MAX, self._acked)
+        self._bundle_readers: BoundedMap[str, None] = context.sizes.mapping(
+            "voters that read bundles", BUNDLING_MAX
+        )
+        self._unsent: dict[str, _Bundle] = {}
+        """By voter. They go when they fill a packet, or when a timer calls `send_bundles`."""
+        self._news_listeners: BoundedMap[bytes, Voted] = context.sizes.mapping(
+            "own leases", KEYS_MAX
+        )
+        """By a lease's key."""
+        self._is_stopped = False
+
+    def ask(self, voters: Iterable[str], ballot: Ballot, voted: Voted) -> None:
+        """Send a ballot once; a `Notify` calls `voted` for each vote that arrives."""
+        ballot = self.voter.vetted(self._context.time.now, ballot)
+        encoded = b""
+        for name in voters:
+            peer = self._table.get(name) or self._find_member(name)
+            if peer is self._table.local:
+                self._listen(ballot, voted)
+                if vote := self._vote(peer, ballot):
+                    self._context.effects.append(Notify(partial(voted, vote)))
+            elif peer is not None:
+                encoded = encoded or encode_ballot(ballot)
+                self._add(peer, _OpenBallot(ballot, voted), encoded)
+
+    def send_bundles(self) -> None:
+        """Send the ballots that were held back so that several can share one packet."""
+        for name in list(self._unsent):
+            self._send(name)
+
+    def answer(self, ping: Ping, source: Address) -> None:
+        """Vote on a member's ballots. Raises WireError."""
+        peer = self._prober.member_to_answer(ping, source, self._find_member(ping.source_node))
+        if peer is None:
+            return
+        ballots, is_bundle = decode_bundle(ping.ballot)
+        if is_later_ballot(ping.ballot):
+            self._symptoms.sent_unknown(peer.name, ["the end of a ballot is ignored"])
+        votes = self._votes_for_one_ack(peer, ballots)
+        # An ack without a vote tells the asker only that the other ballots need another ping.
+        if any(votes) or len(votes) < len(ballots):
+            # A current asker marks even a single ballot as a bundle, and learns from this form of
+            # the answer that this node reads bundles.
+            payload = encode_votes(votes) if is_bundle else votes[0]
+            self._sender.send((encode(Ack(ping.seq, payload)),), peer.address)
+
+    def member_left(self, name: str) -> None:
+        """Stop waiting for the restart of a member that has left, or was forced to leave."""
+        self._tell_own_leases(self.voter.end_restart_waits(self._context.time.now, name))
+
+    def stop(self, now: float) -> Memory:
+        """Stop voting, and return the voter's memory, to which no request can be added now."""
+        self._is_stopped = True
+        return self.voter.memory(now)
+
+    def _listen(self, ballot: Ballot, voted: Voted) -> None:
+        """Let `voted` get the news about this ballot's lease from now on."""
+        # Only a lease's ballot for its own voter has a role. A key has one listener, the latest.
+        if ballot.local_role is not None:
+            self._news_listeners.pop(ballot.key, None)
+            if self._news_listeners.is_full:
+                del self._news_listeners[next(iter(self._news_listeners))]
+            self._news_listeners[ballot.key] = voted
+
+    def _vote(self, member: Peer, ballot: Ballot) -> Vote | None:
+        if self._is_stopped:
+            return None
+        try:
+            vote, news = self.voter.vote(self._context.time.now, member.name, ballot)
+        except TableFullError as error:
+            self._dropped.add("ballot", member.address, error)
+            return None
+        self._tell_own_leases(news)
+        return vote
+
+    def _tell_own_leases(self, news: Iterable[Vote]) -> None:
+        for vote in news:
+            if (voted := self._news_listeners.get(vote.ballot.key)) is not None:
+                self._context.effects.append(Notify(partial(voted, vote)))
+
+    def _votes_for_one_ack(self, member: Peer, ballots: Sequence[Ballot]) -> list[bytes]:
+        """Return the encoded votes on the first ballots: as many as fit, and at least one."""
+        votes: list[bytes] = []
+        room = self._room
+        for ballot in ballots:
+            vote = self._vote(member, ballot)
+            encoded = b"" if vote is None else encode_vote(vote)
+            room -= len(encoded) + PART_OVERHEAD
+            if votes and room < 0:
+                break
+            votes.append(encoded)
+        return votes
+
+    def _add(self, peer: Peer, open_ballot: _OpenBallot, encoded: bytes) -> None:
+        name = peer.name
+        size = len(encoded) + PART_OVERHEAD
+        if name in self._unsent and self._unsent[name].bytes_left < size:
+            self._send(name)
+        if (bundle := self._unsent.get(name)) is None:
+            head = encode(self._prober.ping_message(0, name))
+            bundle = self._unsent[name] = _Bundle(peer, self._room - len(head))
+        bundle.open_ballots.append(open_ballot)
+        bundle.encoded.append(encoded)
+        bundle.bytes_left -= size
+        # A voter that is not known to read bundles gets each ballot alone. For the others, a timer
+        # without delay lets all leases that are due at this moment add their ballots first.
+        if name not in self._bundle_readers or len(bundle.open_ballots) == BUNDLE_MAX:
+            self._send(name)
+        elif not self._context.timers.is_set(self.send_bundles):
+            self._context.timers.call_at(self._context.time.now, self.send_bundles)
+
+    def _send(self, name: str) -> None:
+        bundle = self._unsent.pop(name)
+        further = tuple(bundle.encoded[1:])
+        seq = (self._bundle_pings if further else self._single_pings).open(bundle, ROUND_TRIP_MAX)
+        content = encode_ballot(bundle.open_ballots[0].ballot, further)
+        ping = self._prober.ping_message(seq, name)._replace(ballot=content)
+        self._sender.send((encode(ping),), bundle.peer.address)
+
+    def _acked(self, bundle: _Bundle, ack: Ack) -> None:
+        """Pass on the votes in an ack, and repeat the ballots beyond them. Raises WireError."""
+        # The ping is in one of the two tables, depending on how many ballots it had.
+        self._single_pings.close(ack.seq)
+        self._bundle_pings.close(ack.seq)
+        name = bundle.peer.name
+        open_ballots = bundle.open_ballots
+        # None: the ack is no list of votes, so the voter has read only the first ballot.
+        if (payloads := decode_votes(ack.payload)) is None:
+            self._bundle_readers.pop(name, None)
+            self._pass_on(name, open_ballots[0], ack.payload)
+        else:
+            self._bundle_readers.renew(name, None)
+            for open_ballot, payload in zip(open_ballots, payloads, strict=False):
+                # An empty vote means that the voter has ignored the ballot, which is not repeated.
+                if payload:
+                    self._pass_on(name, open_ballot, payload)
+        # The voter had no room for more votes, or has gone back to a release without bundles.
+        for index in range(len(payloads) if payloads else 1, len(open_ballots)):
+            self._add(bundle.peer, open_ballots[index], bundle.encoded[index])
+
+    def _pass_on(self, voter: str, open_ballot: _OpenBallot, payload: bytes) -> None:
+        vote = decode_vote(voter, open_ballot.ballot, payload)
+        if is_later_vote(payload):
+            self._symptoms.sent_unknown(voter, ["the end of a vote is ignored"])
+        self._context.effects.append(Notify(partial(open_ballot.voted, vote)))

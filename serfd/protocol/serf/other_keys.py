@@ -1,0 +1,52 @@
+"""Members that share no key with this node, so that neither can read the other's streams.
+
+That happens when keys are changed on one side of a partition and the old one is removed: the two
+sides cannot merge until they have a key in common again.
+"""
+
+from serfd.base.limits import Bucket
+from serfd.protocol.context import Context
+from serfd.protocol.effects import Address
+from serfd.protocol.serf.members import Members
+
+LOOKS_PER_SECOND = 5.0
+"""How often it is looked up whether an address is a member's; strangers may open any number of
+streams, and a lookup takes time."""
+RECENT = 90.0
+"""Seconds for which such a stream counts as a current problem."""
+
+
+class OtherKeys:
+    """Counts and logs the streams with members that no key of this node decrypted."""
+
+    def __init__(self, context: Context, own_name: str, members: Members) -> None:
+        self._context = context
+        self._own_name = own_name
+        self._members = members
+        self._looks = Bucket(LOOKS_PER_SECOND, LOOKS_PER_SECOND)
+        self.streams = 0
+        """How many such streams there were since the start."""
+        self._last = (0.0, "")
+
+    @property
+    def recent(self) -> str:
+        """The member of the last such stream, unless that was long ago."""
+        at, name = self._last
+        return name if self._context.time.now - at < RECENT else ""
+
+    def stream_undecryptable(self, at: Address) -> None:
+        """No key decrypted a stream. `at`: the peer; if it connected, its port may be any."""
+        if not self._looks.take(self._context.time.now):
+            return
+        others = (record.peer for record in self._members if record.peer.name != self._own_name)
+        there = [peer for peer in others if peer.address.host == at.host]
+        if there:
+            self.streams += 1
+            name = next((peer.name for peer in there if peer.address == at), there[0].name)
+            self._last = self._context.time.now, name
+            self._context.log.warn_limited(
+                "other keys",
+                "%s at %s and this node have no key in common: see docs/operate/encryption.md",
+                name,
+                at.host,
+            )

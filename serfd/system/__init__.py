@@ -1,0 +1,11 @@
+"""What serfd needs of the operating system and of other programs.
+
+net/            sockets and the reactor; `Driver` connects the protocol to them
+http/           an HTTP server and client
+discovery/      mDNS
+telemetry/      statsd and statsite
+storage/        the files that serfd keeps
+subprocesses/   the programs that it runs
+logs/           its log
+permissions/    what a configuration needs from systemd and polkit
+"""

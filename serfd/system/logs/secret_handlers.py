@@ -1,0 +1,48 @@
+"""Hides the arguments of event handlers from clients without the right `admin`.
+
+An event handler is a command line that the daemon runs for events, as in Serf. The log and `stats`
+quote it, and its arguments may include a token.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from serfd.base.bounded import BoundedMap
+from serfd.base.text import escape_line
+from serfd.config.redaction import FORMER_MAX, public_command, redacted
+
+
+class SecretHandlers:
+    """The handlers whose command lines may hold a secret.
+
+    Those that a reload has removed stay here, because the log's last lines still quote them.
+    """
+
+    def __init__(self) -> None:
+        self._programs: BoundedMap[str, str] = BoundedMap(FORMER_MAX)
+        """Each handler's program, by its command line; both as the log quotes them."""
+
+    def remember(self, commands: Iterable[str]) -> None:
+        """Note those of the command lines that show a sign of a secret."""
+        for command in commands:
+            program = public_command(command)
+            if program != command:
+                self._programs.renew(f"'{escape_line(command)}'", f"'{escape_line(program)}'")
+
+    def hidden_in(self, lines: Iterable[str]) -> list[str]:
+        """Return lines of the log with only the program of each such handler."""
+        longest_first = sorted(self._programs, key=len, reverse=True)
+
+        def hidden(line: str) -> str:
+            command = next((handler for handler in longest_first if handler in line), None)
+            # The rest of the line may be the handler's output, which can repeat an argument.
+            return redacted(line.replace(command, self._programs[command])) if command else line
+
+        return list(map(hidden, lines))
+
+
+def public_stats(stats: Mapping[str, dict[str, str]]) -> dict[str, dict[str, str]]:
+    """Return the agent's `stats` with only the program of each handler that may hold a secret."""
+    handlers = {
+        event: public_command(command) for event, command in stats["event_handlers"].items()
+    }
+    return {**stats, "event_handlers": handlers}

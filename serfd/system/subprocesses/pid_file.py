@@ -1,0 +1,139 @@
+"""Remembers a running program beyond the end of the daemon, so that it is not started twice.
+
+The file has one line: the format's version, the process id, the time after which the program is
+overdue, and the boot id and start time, which tell the process from a later one with its id.
+A fifth word may say what the program runs for. A later release may add more.
+"""
+
+import errno
+import logging
+import math
+import os
+import signal
+import time
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+_log = logging.getLogger("serfd.subprocesses.pid_file")
+
+
+class Program(NamedTuple):
+    """What a pid file says."""
+
+    pid: int
+    deadline: float
+    """When its timeout is over, in monotonic seconds; infinite if it has none."""
+    birth: str
+    """`BOOT_ID/START_TICKS` of the process; empty if it had ended before anybody looked."""
+
+    @classmethod
+    def started(cls, pid: int, timeout: float | None) -> "Program":
+        """Return a program that has just started."""
+        return cls(pid, math.inf if timeout is None else time.monotonic() + timeout, _birth(pid))
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process with this id is still the program."""
+        return bool(self.birth) and _birth(self.pid) == self.birth
+
+    @property
+    def age(self) -> float:
+        """Seconds since the start of a running program."""
+        ticks = int(self.birth.rpartition("/")[2])
+        return time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
+
+    def end(self) -> bool:
+        """Send SIGTERM to its group; return whether that was possible."""
+        return self._signal(signal.SIGTERM)
+
+    def kill(self) -> bool:
+        """Send SIGKILL to its group; return whether that was possible."""
+        return self._signal(signal.SIGKILL)
+
+    def _signal(self, number: int) -> bool:
+        if self.is_running:
+            with suppress(OSError):
+                os.killpg(self.pid, number)
+                return True
+        return False
+
+
+class PidFiles:
+    """Reads and writes pid files on disk, at each call and without a cache."""
+
+    def remember(self, file: str, pid: int, timeout: float | None) -> None:
+        """Note a program that has just started."""
+        remember(file, pid, timeout)
+
+    def last(self, file: str) -> Program | None:
+        """Return the last program that was started with a file. Raises OSError."""
+        try:
+            _, pid, deadline, birth, *_ = Path(file).read_text().split()
+            return Program(int(pid), float(deadline), birth)
+        except (FileNotFoundError, ValueError):  # ValueError: it had ended, or the power failed
+            return None
+
+    def check_ended(self, file: str, kill_after: float) -> None:
+        """Raise BlockingIOError if the program still runs; signal its group if it is overdue.
+
+        A file that cannot be read counts as missing. Otherwise a member whose state directory
+        belongs to another user would hold leases, and could neither start nor stop anything.
+        """
+        try:
+            program = self.last(file)
+        except OSError as error:
+            _log.warning("cannot read %s, so its program may run twice: %s", file, error.strerror)
+            return
+        if program is None or not program.is_running:
+            return
+        overdue = time.monotonic() - program.deadline
+        why = f"it is still running, as process {program.pid}"
+        if overdue > 0 and (program.kill() if overdue > kill_after else program.end()):
+            why += ", which is ended now because of its timeout"
+        raise BlockingIOError(errno.EAGAIN, why)
+
+    def running_for(self, file: str) -> float | None:
+        """Return the seconds since the program started; None unless it is known to be running."""
+        try:
+            program = self.last(file)
+        except OSError:  # the next attempt to start it reports the cause
+            return None
+        return program.age if program is not None and program.is_running else None
+
+
+def remember(file: str, pid: int, timeout: float | None) -> None:
+    """Write the file for a program that has just started."""
+    write(Path(file), Program.started(pid, timeout))
+
+
+def write(file: Path, program: Program, purpose: str = "") -> None:
+    """Write a pid file, or log why that has failed."""
+    line = f"1 {program.pid} {program.deadline} {program.birth} {purpose}".rstrip()
+    try:
+        # Not `write_text`: ext4 flushes a file that was emptied and written again.
+        with open(os.open(file, os.O_WRONLY | os.O_CREAT, 0o666), "wb", buffering=0) as opened:
+            opened.truncate(opened.write(line.encode()))
+    except OSError as error:
+        _log.warning("cannot write %s, so its program may run twice: %s", file, error.strerror)
+
+
+@cache
+def boot_id() -> str:
+    """Return what identifies this boot of the machine; nothing if a sandbox hides it."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return ""
+
+
+def _birth(pid: int) -> str:
+    """Return what identifies a running process; nothing if it has ended."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            fields = file.read().rpartition(b")")[2].split()
+    except OSError:
+        return ""
+    # The fields follow the program's name: 0 is the state (Z: a zombie), 19 the start time.
+    return "" if fields[0] == b"Z" else f"{boot_id()}/{int(fields[19])}"

@@ -1,0 +1,507 @@
+"""Runs a program in its own process group, with input and a timeout, and keeps its last output."""
+
+import errno
+import logging
+import os
+import re
+import signal
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
+from typing import Any, NamedTuple, Protocol, TypeAlias, cast
+
+from msgspec import Struct
+from twisted.internet.defer import Deferred, execute
+from twisted.internet.error import ConnectionLost, ProcessExitedAlready
+from twisted.internet.interfaces import IDelayedCall, IProcessTransport, IReactorTime
+from twisted.internet.process import Process
+from twisted.internet.protocol import ProcessProtocol
+from twisted.python.failure import Failure
+
+from serfd.base.denials import permission_hint
+from serfd.base.text import escape_line
+from serfd.config.durations import Seconds
+from serfd.system.subprocesses.input_pipe import filled_pipe
+from serfd.system.subprocesses.output_guard import OutputGuard
+from serfd.system.subprocesses.pid_file import PidFiles
+from serfd.system.subprocesses.shebang import (
+    diagnosis,
+    first_line,
+    read_interpreter,
+    script_of,
+    with_interpreter,
+)
+
+KILL_AFTER = Seconds(5.0)
+"""Seconds from SIGTERM to SIGKILL for a process group that is still running."""
+
+OUTPUT_GRACE = Seconds(0.5)
+"""Seconds to wait for the rest of the output after the program has ended. A background process that
+it left running may hold the output open forever."""
+
+GUARD_DELAY = Seconds(0.5)
+"""Seconds after which a program without a pid file gets an `OutputGuard`. Most checks and scripts
+have ended by then, and so cost no second process."""
+
+OUTPUT_LINES_MAX = 20
+"""At most this many of a program's last lines are logged."""
+
+_GROUP_POLL_INTERVAL = Seconds(0.1)
+_ON_DISK = PidFiles()
+_INPUT = 0
+_OUTPUTS = (1, 2)
+_NEW_PIPES = {_INPUT: "w", **dict.fromkeys(_OUTPUTS, "r")}
+_IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
+# A program that had these variables could keep systemd's watchdog quiet.
+_SYSTEMD_VARIABLES = re.compile(r"NOTIFY_SOCKET|WATCHDOG_.*|LISTEN_.*")
+
+log = logging.getLogger("serfd.subprocesses.process")
+
+
+class ProcessResult(Struct, frozen=True):
+    """How a program ended."""
+
+    status: int
+    """The exit status, or minus the number of the signal that ended the program."""
+    stdout: bytes
+    """The end of the output, at most `output_max` bytes; `stderr` likewise."""
+    stderr: bytes
+    timed_out: bool
+    seconds: Seconds
+    """How long the program ran."""
+
+    @property
+    def status_text(self) -> str:
+        """The status for a log line: `exit status 3` or `signal: killed`.
+
+        If systemd has refused the program a unit, the remedy follows.
+        """
+        if self.status >= 0:
+            hint = permission_hint(self.stderr) if self.status else ""
+            return f"exit status {self.status}{hint}"
+        return f"signal: {(signal.strsignal(-self.status) or str(-self.status)).lower()}"
+
+
+class ProcessReactor(Protocol):
+    """The methods of a reactor that are used here, from IReactorProcess and IReactorTime."""
+
+    def seconds(self) -> float:
+        """Return the time in seconds."""
+
+    def callLater(self, delay: float, callable: Callable[..., object]) -> IDelayedCall:
+        """Call `callable` after `delay` seconds."""
+
+    def addSystemEventTrigger(
+        self, phase: str, eventType: str, callable: Callable[[], object]
+    ) -> Any:
+        """Call `callable` when the reactor stops. Return an ID for `removeSystemEventTrigger`."""
+
+    def removeSystemEventTrigger(self, triggerID: Any) -> None:
+        """Remove a trigger."""
+
+
+LookUp: TypeAlias = Callable[[str, Callable[[], Any]], Deferred[Any]]
+"""Calls a function that reads the disk on which a path is, and fires with its result."""
+
+
+Wrap: TypeAlias = Callable[[Sequence[str]], Sequence[str]]
+"""Returns the shell's command that runs a program, which has been found, with its arguments."""
+
+
+def run_process(
+    reactor: ProcessReactor,
+    argv: Sequence[str],
+    *,
+    stdin: bytes = b"",
+    env: Mapping[str, str],
+    timeout: Seconds | None,
+    output_max: int,
+    pid_file: str = "",
+    pid_files: PidFiles = _ON_DISK,
+    wrap: Wrap | None = None,
+    guard_at_once: bool = True,
+    look_up: LookUp = lambda _, look: execute(look),
+) -> Deferred[ProcessResult]:
+    """Run `argv` with exactly the environment `env`; return how the program ended.
+
+    The program reads `stdin` from a pipe. After `timeout` seconds, unless `timeout` is None, its
+    whole process group gets SIGTERM, and SIGKILL 5 s later; the same happens when the Deferred is
+    cancelled. `output_max` is in bytes, for stdout and stderr each. A program that is still running
+    when the reactor stops is left running, and so is what a program leaves in the background; their
+    further output is discarded. That also holds if this process crashes: with a `pid_file` from the
+    program's start if `guard_at_once`, otherwise after `GUARD_DELAY`.
+
+    Fails with OSError if the program cannot be started: FileNotFoundError if it does not exist or
+    is not in the PATH of `env`, PermissionError if it is not executable; both name the program.
+    Fails with ValueError for a NUL byte in an argument or in the environment. A script whose
+    interpreter is missing ends with status 127, as in a shell. Fails with BlockingIOError while
+    the last program that was started with this `pid_file` still runs.
+
+    The program's files are first read through `look_up`, whose time counts towards `timeout`. If
+    that uses up the whole `timeout`, the result is an OSError that names the program.
+    """
+    assert output_max > 0
+    run = _Run(reactor, stdin=stdin, timeout=timeout, output_max=output_max)
+
+    def start(found: _Found | OSError | ValueError) -> None:
+        if not isinstance(found, _Found):
+            raise found
+        if pid_file:
+            pid_files.check_ended(pid_file, KILL_AFTER)
+        run.diagnosis = found.diagnosis
+        if wrap:
+            found = _Found("/bin/sh", tuple(wrap((found.program, *found.argv[1:]))), b"")
+        with filled_pipe(stdin) as pipe:
+            files = _NEW_PIPES if pipe is None else {**_NEW_PIPES, _INPUT: pipe}
+            process = _GroupLeader(  # type: ignore[no-untyped-call]
+                reactor, found.program, found.argv, env, None, run, childFDs=files
+            )
+        run.result.pid = process.pid or 0
+        if pid_file:
+            if guard_at_once:
+                run.guard_output()
+            pid_files.remember(pid_file, run.result.pid, run.time_left)
+
+    path = (script_of(argv) or argv[0]) if argv else ""
+    looked_up = look_up(path, partial(_find_command, tuple(argv), env.get("PATH", os.defpath)))
+    run.start_after(looked_up, path, start)
+    return run.result
+
+
+class _Found(NamedTuple):
+    """What must be read from disk to run a command."""
+
+    program: str
+    argv: tuple[str, ...]
+    diagnosis: bytes
+    """What is added to stderr if the program fails."""
+
+
+def _find_command(argv: tuple[str, ...], path: str) -> _Found | OSError | ValueError:
+    """Find a command's program in the PATH `path`, or return why it cannot be run."""
+    try:
+        program = _find_program(argv, path)
+        command = (program, *argv[1:])
+        script = script_of(command)
+        line = first_line(script)
+        interpreted = with_interpreter(command, line)
+        if interpreted != command:
+            program = _find_program(interpreted, os.defpath)
+            argv = tuple(interpreted)
+        read_interpreter(line if program == script else first_line(program))
+        return _Found(program, argv, diagnosis(script, line))
+    except (OSError, ValueError) as error:
+        return error
+
+
+def _find_program(argv: Sequence[str], path: str) -> str:
+    """Return the path of the program. Raises OSError if it does not exist or is not executable."""
+    import shutil  # loads three compression libraries, which a daemon without programs is spared
+
+    program = argv[0] if argv else ""
+    found = shutil.which(program, path=path)
+    if found is None:
+        is_there = shutil.which(program, os.F_OK, path) or os.path.isdir(program)
+        number = errno.EACCES if is_there else errno.ENOENT
+        raise OSError(number, os.strerror(number), program)
+    return found
+
+
+class _GroupLeader(Process):
+    """A process with its own process group, which can be signalled as a whole."""
+
+    def _fork(  # type: ignore[override]
+        self,
+        path: None,
+        uid: None,
+        gid: None,
+        executable: str,
+        args: tuple[str, ...],
+        environment: Mapping[str, str],
+        *,
+        fdmap: Mapping[int, int],
+    ) -> None:
+        """Start the program. Twisted's own way cannot make it the leader of a group."""
+        # No pipe has a number below 3, because standard input, output and error are always open.
+        start = partial(
+            os.posix_spawn,
+            file_actions=[(os.POSIX_SPAWN_DUP2, ours, its) for its, ours in fdmap.items()],
+            setpgroup=0,
+            setsigdef=_IGNORED_BY_PYTHON,
+        )
+        try:
+            self.pid = start(executable, args, environment)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENOEXEC):
+                raise
+            # A script without an interpreter, or with a missing one: let a shell run it, or say so.
+            in_shell = ("sh", "-c", 'exec "$0" "$@"', executable, *args[1:])
+            self.pid = start("/bin/sh", in_shell, environment)
+
+
+def _start_shell(
+    reactor: ProcessReactor, argv: Sequence[str], env: Mapping[str, str], files: Mapping[int, int]
+) -> Process:
+    """Start /bin/sh with these open files. Twisted reaps it."""
+    return _GroupLeader(  # type: ignore[no-untyped-call]
+        reactor, "/bin/sh", argv, env, None, ProcessProtocol(), childFDs=files
+    )
+
+
+def inherited_environment() -> dict[str, str]:
+    """Return serfd's environment without the variables that are only for serfd itself."""
+    inherited = {
+        key: value for key, value in os.environ.items() if not _SYSTEMD_VARIABLES.fullmatch(key)
+    }
+    with suppress(OSError):  # the directory may be gone
+        inherited.setdefault("PWD", os.getcwd())  # as a shell sets it for its child processes
+    if inherited.get(_LOCALE) in _COERCED and _LOCALE_AT_START is not None:
+        del inherited[_LOCALE]
+        inherited |= _LOCALE_AT_START
+    return inherited
+
+
+def _locale_at_start() -> dict[str, str] | None:
+    """Return LC_CTYPE as it was when this process started, if it was set; None if unknown."""
+    try:
+        with open("/proc/self/environ", "rb") as file:
+            variables = file.read().split(b"\0")
+    except OSError:
+        return None
+    found = (os.fsdecode(variable).partition("=") for variable in variables)
+    return {key: value for key, equals, value in found if key == _LOCALE}
+
+
+# In the locale C, Python sets LC_CTYPE for itself, and child processes would inherit it: PEP 538.
+_LOCALE = "LC_CTYPE"
+_COERCED = ("C.UTF-8", "C.utf8", "UTF-8")
+_LOCALE_AT_START = _locale_at_start()
+
+
+def last_lines(output: bytes) -> Iterator[str]:
+    """Yield the last lines of a program's output, escaped for the log.
+
+    If lines are omitted, their number comes first.
+    """
+    lines = output.decode("utf-8", "backslashreplace").splitlines()
+    if len(lines) > OUTPUT_LINES_MAX:
+        yield f"({len(lines) - OUTPUT_LINES_MAX} lines omitted)"
+    for line in lines[-OUTPUT_LINES_MAX:]:
+        yield escape_line(line)
+
+
+def as_one_line(lines: Iterable[str], length_max: int) -> str:
+    """Join the lines of a program's output, and return the last `length_max` characters."""
+    text = " | ".join(filter(None, map(str.strip, lines)))
+    return text if len(text) <= length_max else "…" + text[-length_max:]
+
+
+class _State(Enum):
+    NEW = auto()  # the program has not been started
+    RUNNING = auto()
+    ENDING = auto()  # the group was sent SIGTERM
+    KILLED = auto()  # the group was sent SIGKILL
+    OVER = auto()
+
+
+class _Result(Deferred[ProcessResult]):
+    pid = 0
+    """0 until the program has started."""
+
+
+class _Run(ProcessProtocol):
+    """One program from its start to its result."""
+
+    def __init__(
+        self,
+        reactor: ProcessReactor,
+        *,
+        stdin: bytes,
+        timeout: Seconds | None,
+        output_max: int,
+    ) -> None:
+        self.result = _Result(lambda _: self._end())
+        self.diagnosis = b""
+        """What is added to stderr if the program ends with an error status."""
+        self._reactor = reactor
+        self._stdin = stdin
+        self._timeout = timeout
+        self._output_max = output_max
+        self._output = {fd: bytearray() for fd in _OUTPUTS}
+        self._guard = OutputGuard(partial(_start_shell, reactor))
+        self._began = reactor.seconds()
+        self._timers: list[IDelayedCall] = []
+        self._status: int | None = None
+        self._state = _State.NEW
+        self._timed_out = False
+        self._shutdown_trigger: Any = None
+        """Set while the program is running."""
+
+    @property
+    def time_left(self) -> float | None:
+        """Seconds until the timeout, if there is one."""
+        if self._timeout is None:
+            return None
+        return max(0.0, self._began + self._timeout - self._reactor.seconds())
+
+    def start_after(self, lookup: Deferred[Any], path: str, start: Callable[[Any], None]) -> None:
+        """Call `start` with the result of the lookup of `path`, unless the run has ended first."""
+
+        def give_up(_: object, seconds: float) -> None:
+            raise OSError(errno.EIO, f"the disk has not answered within {seconds:g} s", path)
+
+        self._lookup = lookup
+        if self._timeout is not None and not lookup.called:
+            _ = lookup.addTimeout(self._timeout, cast(IReactorTime, self._reactor), give_up)
+        _ = lookup.addCallback(start).addErrback(self.result.errback)
+
+    def connectionMade(self) -> None:
+        """Write the input and start the timeout: the program is running."""
+        self._state = _State.RUNNING
+        self._group: int = self._process.pid
+        if _INPUT in self._process.pipes:  # the input is too long for a `filled_pipe`
+            self._process.writeToChild(_INPUT, self._stdin)
+            self._process.closeChildFD(_INPUT)  # takes effect when everything is written
+        self._shutdown_trigger = self._reactor.addSystemEventTrigger(
+            "before", "shutdown", self._reactor_stops
+        )
+        self._later(GUARD_DELAY, self.guard_output)
+        left = self.time_left
+        if left is not None:
+            self._later(left, self._time_is_up)
+
+    def guard_output(self) -> None:
+        """See to it that the program's output has a reader even if this process crashes."""
+        if self._state is _State.RUNNING:
+            pipes = self._process.pipes
+            self._guard.stand_by([pipes[fd].fileno() for fd in _OUTPUTS if fd in pipes])
+
+    def childDataReceived(self, childFD: int, data: bytes) -> None:
+        """Keep the end of the output."""
+        kept = self._output[childFD]
+        kept += data
+        # Cut only now and then, so that a flood of output is not copied at every read.
+        if len(kept) > 2 * self._output_max:
+            del kept[: -self._output_max]
+
+    def processExited(self, reason: Failure) -> None:
+        """Wait for the rest of the output: the program has ended, but its children may run on."""
+        ended: Any = reason.value
+        self._status = -ended.signal if ended.signal else ended.exitCode
+        self._later(OUTPUT_GRACE, self._leave_background)
+
+    def processEnded(self, reason: Failure) -> None:
+        """Finish: the program has ended, and its output is complete or was closed here."""
+        self._settle()
+
+    @property
+    def _process(self) -> Any:
+        """The transport, typed as Any because no interface has its `pid`."""
+        transport: IProcessTransport | None = self.transport
+        assert transport is not None  # set before connectionMade
+        return transport
+
+    def _later(self, delay: float, step: Callable[[], None]) -> None:
+        self._timers.append(self._reactor.callLater(delay, step))
+
+    def _time_is_up(self) -> None:
+        self._timed_out = True
+        self._end()
+
+    def _end(self) -> None:
+        """End the run early: send SIGTERM and later SIGKILL, or cancel a start that is pending."""
+        if self._state is _State.NEW:
+            self._lookup.cancel()
+        if self._state is not _State.RUNNING:
+            return
+        self._state = _State.ENDING
+        self._signal(signal.SIGTERM)
+        self._later(KILL_AFTER, self._kill)
+
+    def _kill(self) -> None:
+        self._state = _State.KILLED
+        self._signal(signal.SIGKILL)
+        self._later(OUTPUT_GRACE, self._give_up)
+
+    def _give_up(self) -> None:
+        # Only a process that is stuck in the kernel or runs as another user gets here.
+        if self._status is None:
+            log.warning("cannot kill process %d; leaving it running", self._group)
+            self._status = -signal.SIGKILL
+        self._close_pipes()
+        self._finish()
+
+    def _signal(self, number: int) -> None:
+        """Signal the whole group."""
+        try:
+            os.killpg(self._group, number)
+        except ProcessLookupError:
+            # The group has ended, or there is none because Twisted no longer calls `_fork`.
+            with suppress(ProcessExitedAlready):
+                self._process.signalProcess(number)
+        except PermissionError as error:
+            log.warning("cannot send signal %d to process group %d: %s", number, self._group, error)
+
+    def _group_lives(self) -> bool:
+        try:
+            os.killpg(self._group, 0)
+        except ProcessLookupError:
+            return False
+        except PermissionError:
+            return True
+        return True
+
+    def _close_pipes(self) -> None:
+        for fd in _OUTPUTS:
+            self._process.closeChildFD(fd)
+        # Nobody will read the remaining input; an orderly close would wait for a reader.
+        if _INPUT in self._process.pipes:
+            self._process.pipes[_INPUT].connectionLost(Failure(ConnectionLost()))
+
+    def _reactor_stops(self) -> None:
+        self._shutdown_trigger = None
+        self._pass_output_on()
+
+    def _leave_background(self) -> None:
+        """Stop reading output that background processes hold open; the guard discards it."""
+        self._pass_output_on()
+        self._close_pipes()
+
+    def _pass_output_on(self) -> None:
+        """Let the guard discard all further output, or SIGPIPE would end what is left running."""
+        self.guard_output()
+        self._guard.take_over()
+
+    def _settle(self) -> None:
+        """Finish, but after SIGTERM wait until the whole group has ended."""
+        if self._state is _State.ENDING and self._group_lives():
+            self._later(_GROUP_POLL_INTERVAL, self._settle)
+        else:
+            self._finish()
+
+    def _finish(self) -> None:
+        if self._state is _State.OVER:
+            return
+        self._state = _State.OVER
+        self._guard.dismiss()
+        if self._shutdown_trigger is not None:
+            self._reactor.removeSystemEventTrigger(self._shutdown_trigger)
+        for timer in self._timers:
+            if timer.active():
+                timer.cancel()
+        if self.result.called:  # the caller has cancelled it
+            return
+        assert self._status is not None
+        if self._status > 0:
+            self.childDataReceived(_OUTPUTS[1], self.diagnosis)
+        stdout, stderr = (bytes(self._output[fd][-self._output_max :]) for fd in _OUTPUTS)
+        self.result.callback(
+            ProcessResult(
+                status=self._status,
+                stdout=stdout,
+                stderr=stderr,
+                timed_out=self._timed_out,
+                seconds=Seconds(self._reactor.seconds() - self._began),
+            )
+        )

@@ -1,0 +1,126 @@
+"""`serfctl event` for chosen members and `serfctl outcome`, with real daemons."""
+
+import json
+import signal
+import sys
+from contextlib import closing
+
+import pytest
+
+from tests.end_to_end.pages import Reader, blocks
+from tests.end_to_end.processes import SERFCTL, agents, all_see_exactly, run, until, until_is
+from tests.interop.released_nodes import serfctl, start_release
+from tests.releases.sources import LAST, last_release_in
+
+__all__ = ["agents", "start_release"]
+
+pytestmark = pytest.mark.daemon
+
+GUIDE = "guides/choosing-hosts.md"
+NOTE = "read -r version; echo $SERF_SELF_NAME:$version >> runs"
+
+
+@pytest.fixture
+def reader(tmp_path):
+    with closing(Reader(tmp_path)) as reader:
+        yield reader
+
+
+def config(role, *more):
+    return {"tags": {"role": role}, "event_handlers": [f"user:deploy={NOTE}", *more]}
+
+
+def joined(*members):
+    for member in members[1:]:
+        member.join(members[0])
+    all_see_exactly(members, {member.name: "alive" for member in members})
+    return members
+
+
+def runs(folder):
+    return sorted((folder / "runs").read_text().split())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_mixed", [False, pytest.param(True, marks=pytest.mark.interop("serf"))])
+def test_the_guide(reader, tmp_path, is_mixed):
+    for number, name in enumerate(["web1", "web2", "db1"], 7):
+        settings = f'tags.role = "{name[:-1]}"\n{blocks(GUIDE)[0].text}'
+        reader.start(name, f"10.0.0.{number}", settings)
+    if is_mixed:
+        last = f"PYTHONPATH={last_release_in(tmp_path / LAST)} {sys.executable} -m serfd.daemon"
+        for number, program in enumerate(["serf", last], 20):
+            address = f"10.0.0.{number}"
+            reader.host.ip(f"addr add {address}/32 dev lo")
+            reader.type(
+                f"{program} agent -node old{number} -bind {address} -rpc-addr {address}:7373 "
+                "-tag role=db -event-handler 'user:deploy=sh deploy.sh' -join 10.0.0.7 &"
+            )
+    reader.see(f"$ serfctl members -status alive | wc -l\n{5 if is_mixed else 3}\n")
+    reader.follow(GUIDE, skipped={})
+    deploys = set((tmp_path / "deploys.log").read_text().splitlines())
+    assert deploys == {f"web{host} deploys v{version}" for host in (1, 2) for version in (2, 3)}
+
+
+def test_a_mistaken_choice_sends_nothing_and_a_look_up_has_its_statuses(agents, tmp_path):
+    web = agents.start("serfd", "n1", config=config("web"))
+    joined(web, agents.start("serfd", "n2", config={"tags": {"role": "db"}}))
+    mistakes = {
+        "-tag role=wbe deploy": "no member matches",
+        "-node n1 -node m2 -wait deploy": "there is no member 'm2'",
+        "-node= deploy": "an empty name",
+        "-tag zone= deploy": "an empty name",
+        "-tag role=web -tag role=db deploy": "Give each tag once",
+        "-tag role=( deploy": "invalid choice",
+        "deploy -node=n1": "Nothing was sent",
+        "_serfd:deploy": "invalid choice",
+    }
+    for arguments, why in mistakes.items():
+        refused = serfctl(web, f"event {arguments}")
+        assert (refused.returncode, why in refused.stderr) == (1, True), refused
+    lacking = serfctl(web, "event -tag role=web|db -wait deploy v1")
+    assert lacking.returncode == 1
+    assert (
+        lacking.stderr == "Not every chosen member has a handler: 1 handled, 1 without a handler\n"
+    )
+    sent = serfctl(web, "event -node n1 deploy v2")
+    assert (sent.returncode, sent.stderr) == (0, "")
+    found = serfctl(web, "outcome -json -node n1 deploy")
+    answer = json.loads(found.stdout)
+    assert (found.returncode, answer["event"], answer["payload"]) == (0, "deploy", "v2")
+    earlier = serfctl(web, "outcome -tag role=web|db deploy v1")
+    assert earlier.returncode == 1
+    assert earlier.stdout.startswith("Event deploy 'v1'; 1 newer of its name since\n")
+    assert serfctl(web, "outcome deploy v2").returncode == 3
+    unset = run(SERFCTL, "outcome", f"-rpc-addr={web.rpc_addr}", "-node=n1", "deploy", "")
+    assert unset.returncode == 3
+    assert runs(tmp_path) == ["n1:v1", "n1:v2"]
+
+
+@pytest.mark.long
+@pytest.mark.interop("serf")
+def test_serf_and_the_last_release_are_named_and_run_no_handler_of_the_name(
+    agents, start_release, tmp_path
+):
+    today, older, serf = joined(
+        agents.start("serfd", "n1", config=config("web")),
+        start_release("n2", config=config("old", "user=touch starred")),
+        agents.start("serf", "n3", config=config("serf")),
+    )
+    spared = serfctl(today, "event -tag role=web -wait deploy v1")
+    assert spared.returncode == 0
+    assert spared.stderr.endswith("handlers for `*` and `user`: n2, n3\n")
+    until("the handler for all events has run", (tmp_path / "starred").exists)
+    for choice in "-tag role=web|old", "-node n1 -node n3":
+        assert serfctl(today, f"event {choice} -wait deploy v2").returncode == 3
+    for agent in older, serf:
+        assert serfctl(agent, "event -tag role=web deploy never").returncode == 1
+    # Serf keeps the choice in its state, and replays it.
+    for agent in today, older:
+        agent.signal(signal.SIGKILL)
+    for name, role in ("n4", "web"), ("n5", "db"):
+        late = agents.start("serfd", name, config=config(role))
+        assert serfctl(late, f"join -replay {serf.bind}").returncode == 0
+    assert serfctl(serf, "event deploy last").returncode == 0
+    expected = "n1:v1 n1:v2 n1:v2 n3:last n4:last n4:v1 n4:v2 n5:last"
+    until_is("the runs", lambda: runs(tmp_path), expected.split())

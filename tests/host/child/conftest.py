@@ -1,3 +1,0 @@
-from tests.system.conftest import agents
-
-__all__ = ["agents"]

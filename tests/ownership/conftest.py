@@ -1,5 +1,0 @@
-"""Fixtures for tests that load plugins."""
-
-from tests.host.conftest import agent, clock, forget_plugins, host, install, plugins
-
-__all__ = ["agent", "clock", "forget_plugins", "host", "install", "plugins"]

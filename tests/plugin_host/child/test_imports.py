@@ -1,0 +1,56 @@
+"""A plugin's own process imports little, and the public annotations resolve nevertheless."""
+
+import inspect
+import subprocess
+import sys
+from typing import get_type_hints
+
+import pytest
+
+from serfd import hooks
+
+NEVER_RESOLVED = {
+    "Agent",
+    "Agent.add_reader",
+    "Agent.change_maintenance",
+    "Agent.drain",
+    "Agent.resources",
+    "Agent.undrain",
+    "NodeChecks.rounds",
+    "NodeChecks.run",
+}
+"""These name a class that their module imports only for type checkers."""
+
+
+@pytest.mark.slow
+def test_the_process_loads_no_agent_registry_or_gossip():
+    program = "import sys, serfd.plugin_host.child.main, serfd.hooks; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert not {"serfd.agent.running_node", "serfd.features.services.registry"} & set(loaded)
+    assert [
+        it
+        for it in loaded
+        if it.startswith(("serfd.protocol.gossip.", "serfd.protocol.extensions."))
+    ] == ["serfd.protocol.gossip.questions"]
+
+
+def public_signatures():
+    for name in hooks.__all__:
+        value = getattr(hooks, name)
+        if inspect.isfunction(value) or inspect.isclass(value):
+            yield name, value
+        for attribute, member in inspect.getmembers(value) if inspect.isclass(value) else ():
+            function = getattr(member, "fget", member)
+            if inspect.isfunction(function) and not attribute.startswith("_"):
+                yield f"{name}.{attribute}", function
+
+
+def test_the_public_signatures_resolve():
+    unresolved = set()
+    for name, value in public_signatures():
+        try:
+            get_type_hints(value)
+        except NameError:
+            unresolved.add(name)
+    assert unresolved <= NEVER_RESOLVED
+    assert get_type_hints(hooks.Agent.registry.fget) == {"return": hooks.Registry}

@@ -1,0 +1,62 @@
+"""A hook that keeps failing is a problem of its own, and each hook call is logged at DEBUG."""
+
+import logging
+
+import pytest
+
+from serfd.hooks import hookimpl
+from serfd.plugin_host.delivery.log_readers import is_read
+from serfd.system.logs.ring import LogRing
+
+
+class Pager:
+    is_broken = True
+
+    @hookimpl
+    def member_join(self):
+        pass
+
+    @hookimpl
+    def member_failed(self):
+        if self.is_broken:
+            raise OSError("the token is refused")
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_the_success_of_another_hook_does_not_hide_the_failures(serf_cluster, own_process):
+    cluster, causes = serf_cluster(3), []
+    pager = cluster.load(Pager, own_process=own_process)
+    with cluster.errors_allowed():
+        for _ in range(3):
+            cluster.fail("n3")
+            cluster.restart("n3")
+            causes.append([each.cause for each in cluster.problems() if each.kind == "plugin"])
+    cause = "has a hook that keeps failing: member_failed('n3'): OSError: the token is refused"
+    assert causes == [[], [], [f"plugin pager {cause}"]]
+    assert cluster.stats().state == "running"  # `serfctl reload` fails for a failing plugin
+    assert "pausing for" not in cluster.log
+    pager.is_broken = False
+    cluster.fail("n3")
+    assert not [each for each in cluster.problems() if each.kind == "plugin"]
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_each_call_of_a_hook_that_the_plugin_has_is_logged(serf_cluster, own_process, caplog):
+    caplog.set_level(logging.DEBUG, "serfd.hooks_called")
+    cluster = serf_cluster(2)
+    cluster.load(Pager, own_process=own_process, resync_members=False)
+    cluster.join("n3")
+    cluster.leave("n3")
+    calls = [each.getMessage() for each in caplog.records if each.name == "serfd.hooks_called"]
+    assert calls == ["plugin pager: calling member_join('n3')"]
+
+
+def test_a_level_that_only_the_ring_keeps_is_not_read():
+    logger = logging.Logger("daemon")
+    ring, console = LogRing(), logging.NullHandler(logging.INFO)
+    logger.handlers = [ring, console]
+    assert (is_read(logger, logging.DEBUG), is_read(logger, logging.INFO)) == (False, True)
+    detach = ring.attach(logging.DEBUG, print)
+    assert is_read(logger, logging.DEBUG)
+    detach()
+    assert not is_read(logger, logging.DEBUG)

@@ -1,0 +1,135 @@
+"""`FailurePolicy` as tables: what follows from each run of outcomes."""
+
+import pytest
+
+from serfd.plugin_host.delivery.failure_policy import FailurePolicy
+from serfd.plugin_host.hook_calls import DONE, HookResult, Outcome
+
+NOW = 1000.0
+RESULTS = {
+    ".": DONE,
+    "F": HookResult(Outcome.FAILED),
+    "T": HookResult(Outcome.TIMED_OUT),
+    "C": HookResult(Outcome.CRASHED),
+    "L": HookResult(Outcome.FAILED, retry_in=30.0),
+}
+"""A run of outcomes is written with these letters; `L` is a `RetryLater`."""
+
+
+def new_policy(event_retries=0):
+    return FailurePolicy("a", event_retries=event_retries, hook_timeout=10.0)
+
+
+def deliver(policy, outcomes, hook="user_event"):
+    """Pass outcomes as `Deliveries` does; return whether the last event is delivered again."""
+    is_repeated = False
+    for letter in outcomes:
+        is_repeated = letter != "." and policy.event_failed(hook, RESULTS[letter], letter, NOW)
+        if letter == "." and policy.has_failures:
+            policy.event_succeeded(hook)
+    return is_repeated
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "event_retries", "is_repeated", "rest", "rest_in_a_stop", "is_failing"),
+    [
+        (".", 0, False, 0, 0, False),
+        ("FF", 0, False, 0, 0, False),
+        ("FTF", 0, False, 1, 0, True),
+        ("FFFFF", 0, False, 4, 0, True),
+        ("F" * 50, 0, False, 60, 0, True),
+        ("FFF.", 0, False, 0, 0, False),
+        ("FF.F", 0, False, 0, 0, False),
+        ("F", 2, True, 1, 1, False),
+        ("FT", 2, True, 2, 2, False),
+        ("FFF", 2, False, 2, 2, True),
+        ("FFFF", 2, True, 2, 1, True),
+        ("FF.F", 2, True, 1, 1, False),
+        ("LLLL", 0, True, 30, 30, False),
+        ("LLF", 1, True, 1, 1, False),
+        ("CC", 0, True, 0, 0, False),
+        ("CCC", 0, False, 0, 0, False),
+        ("CCC", 5, False, 0, 0, False),
+        ("CCCC", 0, True, 0, 0, False),
+        ("CC.C", 0, True, 0, 0, False),
+        ("C" * 9, 0, False, 1, 0, True),
+    ],
+)
+def test_events(outcomes, event_retries, is_repeated, rest, rest_in_a_stop, is_failing):
+    policy = new_policy(event_retries)
+    assert deliver(policy, outcomes) == is_repeated
+    assert policy.rest(NOW, is_stopping=False) == rest
+    assert policy.rest(NOW, is_stopping=True) == rest_in_a_stop
+    assert policy.is_failing == is_failing
+    assert policy.has_failures == (outcomes[-1] != ".")
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "rest", "is_failing"),
+    [
+        ("FF", 0, False),
+        ("FFF", 1, True),
+        ("FFTFC", 2, True),
+        ("TTTT", 0, False),
+        ("FFF.", 0, False),
+    ],
+)
+def test_queries(outcomes, rest, is_failing):
+    policy = new_policy()
+    for letter in outcomes:
+        policy.query_ended("query", RESULTS[letter], letter, NOW)
+    assert (max(0, policy.queried_again_at - NOW), policy.is_failing) == (rest, is_failing)
+    assert policy.rest(NOW, is_stopping=False) == 0
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "error"),
+    [("FF", ""), ("FCT", "T"), ("FFFL", "F"), ("FLFL", ""), ("FFF.", ""), ("FF.F", "")],
+)
+def test_a_hook_is_judged_apart_from_the_others(outcomes, error):
+    policy = new_policy()
+    for letter in outcomes:
+        deliver(policy, letter, "member_join")
+        deliver(policy, ".", "user_event")
+    assert policy.hook_errors == ({"member_join": error} if error else {})
+    assert not policy.is_failing
+
+
+def test_a_made_up_event_ends_a_rest_but_causes_none():
+    policy = new_policy()
+    for _ in range(3):
+        policy.made_up_event_ended("member_join", RESULTS["F"], "F")
+    assert (policy.is_failing, policy.hook_errors) == (False, {"member_join": "F"})
+    deliver(policy, ".", "member_join")
+    assert policy.hook_errors == {}
+    deliver(policy, "FFF")
+    policy.made_up_event_ended("member_join", DONE, "")
+    assert (policy.is_failing, policy.rest(NOW, is_stopping=False)) == (False, 0)
+
+
+def test_failed_starts():
+    policy = new_policy()
+    assert [policy.start_failed() for _ in range(8)] == [1, 2, 4, 8, 16, 32, 60, 60]
+    assert policy.outage(NOW) == "it cannot be started"
+    policy.started(NOW)
+    assert (policy.outage(NOW), policy.start_failed()) == ("", 1)
+
+
+@pytest.mark.parametrize(
+    ("lifetimes", "rest", "outage_while_down", "outage_after_restart"),
+    [
+        ([5], 1, "its process has ended", ""),
+        ([5, 5], 2, "its process keeps ending", "its process keeps ending"),
+        ([5, 5, 70], 4, "its process has ended", "its process keeps ending"),
+        ([5, 5, 71], 1, "its process has ended", ""),
+    ],
+)
+def test_crashes(lifetimes, rest, outage_while_down, outage_after_restart):
+    policy, now, rests = new_policy(), NOW, []
+    for seconds in lifetimes:
+        policy.started(now)
+        now += seconds
+        rests.append(policy.crashed(now))
+    assert (rests[-1], policy.outage(now)) == (rest, outage_while_down)
+    policy.started(now)
+    assert (policy.outage(now + 59), policy.outage(now + 60)) == (outage_after_restart, "")

@@ -1,0 +1,122 @@
+"""Events for chosen members across restarts and reboots."""
+
+import msgpack
+import pytest
+
+from serfd.agent.last_run import Boot
+from serfd.client.envelopes import envelope
+from serfd.events import UserEvent
+from serfd.plugin_host.durable.journal_file import decode, encode
+from serfd.testing.virtual_machine import VirtualMachine
+from tests.plugin_host.snapshots import snapshots
+from tests.plugin_host.triage.operating import Operator
+
+__all__ = ["snapshots"]
+
+pytestmark = pytest.mark.usefixtures("snapshots")
+WEB = envelope("deploy", None, {"role": "web"})
+
+
+@pytest.fixture
+def op(serf_cluster, tmp_path):
+    """The `Operator` of a plugin that runs on n1."""
+    cluster = serf_cluster(2, state_dir=str(tmp_path))
+    with cluster.errors_allowed():
+        op = Operator(cluster)
+        cluster.load(op.plugin)
+        op.wait()
+        yield op
+        cluster.close()
+
+
+def send(op, name, payload):
+    op.cluster.simulation.user_event("n2", name, payload.encode())
+    op.wait(3)
+
+
+def kill(op):
+    op.cluster.simulation.kill("n1")
+    op.cluster._hosts["n1"].end()
+
+
+def done_after_restart(op, **tags):
+    op.cluster.restart("n1", tags=tags)
+    op.wait(3)
+    return [what for what in op.done if what != "service"]
+
+
+@pytest.mark.parametrize("reboots", [False, True])
+def test_a_missed_event_runs_or_is_listed_only_where_it_was_chosen(op, monkeypatch, reboots):
+    def boot(machine):
+        return Boot("second boot", float(machine.reactor.seconds()))
+
+    kill(op)
+    send(op, envelope("deploy", ["n1"], None), "mine")
+    send(op, envelope("deploy", ["n2"], None), "theirs")
+    if reboots:
+        monkeypatch.setattr(VirtualMachine, "boot", boot)
+    assert done_after_restart(op) == ([] if reboots else ["mine"])
+    assert op.states() == {"mine": "failed" if reboots else "handled"}
+    assert op.rows()["mine"]["name"] == "deploy"
+
+
+def test_a_stored_event_runs_although_the_member_has_lost_the_tag(op):
+    op.cluster.update_tags("n1", role="web")
+    op.slow = {"running"}
+    send(op, "other", "running")
+    send(op, WEB, "v1")
+    kill(op)
+    op.slow.clear()
+    assert done_after_restart(op, role="db") == ["v1"]
+
+
+def test_no_replay_revives_an_event_that_the_member_has_declined(op):
+    send(op, WEB, "v1")
+    kill(op)
+    send(op, WEB, "v2")
+    assert done_after_restart(op, role="web") == ["v2"]
+
+
+@pytest.mark.parametrize("how", ["kill", "stop", "reboot"])
+def test_with_once_an_event_for_one_member_runs_or_is_listed(op, monkeypatch, how):
+    def boot(machine):
+        return Boot("second boot", float(machine.reactor.seconds()))
+
+    op.cluster.reload("job", once=True)
+    op.cluster.load(op.plugin, on="n2", once=True)
+    mine = envelope("deploy", ["n1"], None)
+    op.slow = {"running"}
+    send(op, mine, "running")
+    send(op, mine, "waiting")
+    op.cluster.stop("n1") if how == "stop" else kill(op)
+    op.slow.clear()
+    send(op, mine, "missed")
+    send(op, envelope("deploy", ["n1", "n2"], None), "shared")
+    op.wait(20)
+    if how == "reboot":
+        monkeypatch.setattr(VirtualMachine, "boot", boot)
+    done_after_restart(op)
+    op.wait(10)
+    assert op.done.count("shared") == 1
+    state = "failed" if how == "reboot" else "handled"
+    assert op.states() == {"shared": "handled"} | dict.fromkeys(
+        ["running", "waiting", "missed"], state
+    )
+
+
+def test_the_event_of_a_crowded_plugin_keeps_its_name_and_choice(op, monkeypatch):
+    agent = op.cluster._hosts["n1"].daemon.agent
+    monkeypatch.setattr(agent.plugin_host, "crowded", lambda: ["job"])
+    agent.user_event(envelope("deploy", ["n2"], None), plugin="job")
+    op.wait()
+    heard = [[event.name for event in op.cluster.user_events(name)] for name in ("n1", "n2")]
+    assert heard == [[], ["deploy"]]
+
+
+def test_the_journal_keeps_the_envelope_and_opens_none_that_was_stored_as_a_name():
+    chosen = UserEvent(7, "deploy", b"v1", coalesce=False, envelope=WEB)
+    assert decode(encode(chosen)) == chosen
+    unchecked = decode(msgpack.packb(["user", 7, WEB, b"v1", False]))
+    assert (unchecked.name, unchecked.envelope) == (WEB, "")
+    with pytest.raises(ValueError, match="version 2, expected 1"):
+        decode(msgpack.packb(["chosen", 2, 7, "deploy", b"v1", False, WEB]))

@@ -1,0 +1,298 @@
+"""With a state directory and no option, a user event runs once or is listed."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from serfd.agent.last_run import BEHIND_FILE, FILE, Boot
+from serfd.base.errors import CommandError
+from serfd.base.problems import HistoryEntry
+from serfd.plugin_host.durable import mailbox
+from serfd.plugin_host.durable.journal_file import JournalFile
+from serfd.system.storage.history_file import HistoryFile
+from serfd.system.storage.open_files import LOOK_INTERVAL
+from serfd.testing.virtual_machine import VirtualMachine
+from tests.plugin_host.snapshots import snapshots  # noqa: F401 - a fixture
+from tests.plugin_host.triage.operating import Operator, notes, refusal
+
+pytestmark = pytest.mark.usefixtures("snapshots")
+
+
+@pytest.fixture
+def start(serf_cluster, tmp_path):
+    """Returns an `Operator` of the plugin `job`, which runs on n1."""
+    with ExitStack() as stack:
+
+        def start(size=2, table={}, **settings):  # noqa: B006 - it is only read
+            cluster = serf_cluster(size, state_dir=str(tmp_path), **settings)
+            stack.enter_context(cluster.errors_allowed())
+            stack.callback(cluster.close)
+            op = Operator(cluster)
+            cluster.load(op.plugin, **table)
+            op.wait()
+            return op
+
+        yield start
+
+
+@pytest.fixture
+def reboot(monkeypatch):
+    """Lets the daemons that start from now on find another boot."""
+
+    def boot(machine):
+        return Boot("second boot", float(machine.reactor.seconds()))
+
+    return lambda: monkeypatch.setattr(VirtualMachine, "boot", boot)
+
+
+def send(op, *names, sender="n2"):
+    """Send events whose payloads are their names."""
+    for name in names:
+        op.cluster.simulation.user_event(sender, name, name.encode(), coalesce=False)
+        op.wait()
+
+
+def kill(op):
+    op.cluster.simulation.kill("n1")
+    op.cluster._hosts["n1"].end()
+
+
+def restart(op):
+    op.cluster.restart("n1")
+    op.wait(3)
+
+
+def failed(op):
+    return [row["name"] for row in op.listing()["Deliveries"] if row["state"] == "failed"]
+
+
+def kill_with_work_left(op):
+    op.slow = {"running"}
+    send(op, "ended", "running", "waiting")
+    op.wait(2)
+    kill(op)
+    op.slow.clear()
+    send(op, "missed")
+    op.wait(5)
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_after_a_kill_waiting_and_missed_events_run_and_the_begun_one_is_listed(start, own_process):
+    op = start(table={"own_process": own_process})
+    kill_with_work_left(op)
+    restart(op)
+    assert op.begun == ["ended", "running", "waiting", "missed"]
+    assert failed(op) == ["running"]
+    assert op.rows()["running"]["error"].startswith("interrupted")
+    op.retry("all")
+    assert op.done == ["ended", "waiting", "missed", "running"]
+
+
+def test_a_stop_cancels_a_slow_hook_for_good_and_keeps_the_events_behind_it(start):
+    op = start()
+    op.slow = {"running"}
+    send(op, "running", "waiting")
+    op.cluster.stop("n1")
+    op.slow.clear()
+    restart(op)
+    assert (op.begun, failed(op)) == (["running", "waiting"], ["running"])
+
+
+def test_a_hook_that_a_reload_cancels_does_not_begin_again(start):
+    op = start()
+    op.slow = {"running"}
+    send(op, "running", "waiting")
+    op.cluster.reload("job", hook_timeout="40s")
+    assert (op.begun, failed(op)) == (["running", "waiting"], ["running"])
+
+
+def test_a_postponed_event_runs_after_a_kill(start):
+    op = start()
+    op.stuck = {"later"}
+    send(op, "later")
+    kill(op)
+    op.stuck.clear()
+    restart(op)
+    assert (op.done, failed(op)) == (["later"], [])
+
+
+def test_after_a_reboot_old_events_are_listed_until_each_is_seen_to(start, reboot):
+    op = start()
+    kill_with_work_left(op)
+    reboot()
+    restart(op)
+    restart(op)
+    assert (op.begun, failed(op)) == (["ended", "running"], ["running", "waiting", "missed"])
+    assert [op.rows()[name]["attempts"] for name in failed(op)] == [1, 0, 0]
+    assert (op.cluster.problems(), len(notes(op))) == ([], 1)
+    assert "add -force" in refusal(op.retry("waiting"))
+    op.retry("waiting", force=True)
+    op.skip("running")
+    op.cluster.user_event("missed", "newer")
+    assert (op.done, notes(op)) == (["ended", "waiting", "newer"], [])
+
+
+def test_after_a_long_outage_old_events_are_listed_even_after_a_start_without_network(start):
+    op = start(reconnect_timeout="20s")
+    kill_with_work_left(op)
+    op.wait(20)
+    with op.cluster.simulation.partition({"n1"}):
+        restart(op)
+        op.cluster.stop("n1")
+    restart(op)
+    assert (op.begun, failed(op)) == (["ended", "running"], ["running", "waiting", "missed"])
+
+
+def test_two_hosts_that_boot_together_run_no_stale_event_after_a_restart(start, reboot):
+    op = start(3)
+    simulation = op.cluster.simulation
+    op.cluster.stop("n1")
+    op.cluster.stop("n2")
+    send(op, "poweroff", sender="n3")
+    op.wait(20)
+    reboot()
+    with simulation.partition({"n3"}):
+        op.cluster.restart("n2")
+        restart(op)
+        restart(op)
+    op.wait(90)
+    assert (op.begun, failed(op)) == ([], ["poweroff"])
+
+
+def test_options_that_are_written_out_run_old_events_after_a_reboot(start, reboot):
+    op = start(table={"durable": True}, replay_on_join="restart")
+    kill_with_work_left(op)
+    reboot()
+    restart(op)
+    assert (op.done, failed(op)) == (["ended", "running", "waiting", "missed"], [])
+
+
+def test_options_that_say_no_store_and_replay_nothing(start, tmp_path):
+    op = start(table={"durable": False}, replay_on_join=False)
+    kill_with_work_left(op)
+    restart(op)
+    assert (op.begun, failed(op)) == (["ended", "running"], [])
+    assert not (tmp_path / "job").exists()
+
+
+def test_a_plugin_that_was_removed_meanwhile_does_not_run_its_old_events(start):
+    op = start()
+    op.stuck = {"old"}
+    send(op, "old")
+    op.cluster.unload("job")
+    op.stuck.clear()
+    op.cluster.load(op.plugin)
+    assert (op.done, failed(op)) == ([], ["old"])
+
+
+def test_a_start_of_another_release_in_between_lets_no_old_event_run(start, tmp_path):
+    op = start()
+    kill_with_work_left(op)
+    history = HistoryFile(tmp_path / "history.sqlite")
+    history.append([HistoryEntry(1.0, "start", "n1", "serfd started")] * 2)
+    history.close()
+    restart(op)
+    assert (op.begun, failed(op)) == (["ended", "running"], ["running", "waiting", "missed"])
+
+
+def test_a_plugin_whose_directory_cannot_be_made_still_gets_its_events(start, tmp_path):
+    (tmp_path / "job").touch()
+    op = start()
+    send(op, "deploy")
+    assert op.done == ["deploy"]
+    assert "cannot write" in op.cluster.problems()[0].cause
+
+
+def test_after_a_failed_write_no_event_runs_again(start, tmp_path):
+    op = start()
+    op.slow = {"first", "reset"}
+    send(op, "first", "reset")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(JournalFile, "write", lambda *_: "database or disk is full")
+        op.slow = {"reset"}
+        op.wait()
+        assert not (tmp_path / FILE).exists()
+        kill(op)
+    op.slow.clear()
+    restart(op)
+    assert op.begun == ["first", "reset"]
+
+
+def test_a_snapshot_that_was_not_written_ends_a_replay_that_is_written_out(start, tmp_path):
+    op = start(replay_on_join="restart")
+    snapshot = op.cluster.simulation.interpreter.snapshots["n1"]
+    written = list(snapshot)
+    op.cluster._hosts["n1"].daemon._last_run.set_fault("", is_failing=True)
+    send(op, "reboot")
+    op.cluster.stop("n1")
+    snapshot[:] = written
+    restart(op)
+    assert (op.begun, failed(op)) == (["reboot"], ["reboot"])
+    assert not (tmp_path / BEHIND_FILE).exists()
+
+
+def test_a_handled_event_leaves_its_payload_in_no_file(start, tmp_path):
+    def files_with_payload():
+        files = (path for path in tmp_path.rglob("*") if path.is_file())
+        return [path for path in files if b"hunter2" in path.read_bytes()]
+
+    op = start()
+    op.slow = {"hunter2"}
+    op.send("hunter2")
+    assert {path.stat().st_mode & 0o077 for path in files_with_payload()} == {0}
+    op.slow.clear()
+    op.wait(2 * LOOK_INTERVAL + 1)
+    assert files_with_payload() == []
+
+
+@pytest.mark.slow
+def test_a_burst_beyond_the_size_of_a_plain_mailbox_waits(start):
+    op = start(1)
+    op.slow = {"0"}
+    payloads = [str(number) for number in range(1100)]
+    op.send(*payloads, wait=0.001)
+    op.slow.clear()
+    op.wait(5)
+    assert op.done == payloads
+
+
+def test_a_local_sender_is_refused_at_half_the_size_and_an_overflow_is_noted(start, monkeypatch):
+    monkeypatch.setattr(mailbox, "STORED_MAX", 8)
+    monkeypatch.setattr("serfd.agent.mailbox.MAILBOX_SIZE", 4)
+    op = start(table={"hook_timeout": "1h"})
+    agent = op.cluster._hosts["n1"].daemon.agent
+    op.slow = {"a"}
+    send(op, *"abcd")
+    with pytest.raises(CommandError, match="too many events wait for the plugin job"):
+        op.cluster._wait.deferred(agent.user_event("refused"))
+    send(op, *"efghi")
+    op.slow.clear()
+    op.wait()
+    assert op.done == [*"acdefghi"]
+    assert "has lost 1 event(s)" in notes(op)[0]
+    op.cluster.reload("job")
+    assert notes(op) == []
+
+
+def test_a_missed_event_without_a_handler_is_not_listed(serf_cluster, tmp_path, reboot):
+    cluster = serf_cluster(2, state_dir=str(tmp_path))
+    op = Operator(cluster, "script")
+    cluster.load("script", handlers=["user:deploy=true"])
+    op.wait()
+    cluster.stop("n1")
+    send(op, "deploy", "other")
+    op.wait(5)
+    reboot()
+    restart(op)
+    assert failed(op) == ["deploy"]
+
+
+@pytest.mark.parametrize("rejoins", [False, True])
+def test_events_that_wait_at_a_leave_are_listed_unless_the_member_rejoins(start, rejoins):
+    op = start(rejoin_after_leave=rejoins)
+    op.slow = {"a"}
+    send(op, "a", "b")
+    op.cluster.leave("n1")
+    op.slow.clear()
+    restart(op)
+    assert ("b" in op.done, "b" in failed(op)) == (rejoins, not rejoins)

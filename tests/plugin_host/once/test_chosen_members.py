@@ -1,0 +1,105 @@
+"""`once` with events for chosen members."""
+
+import pytest
+
+from plugins.webhook.events.ledger import key_of
+from serfd.client.envelopes import envelope
+from serfd.hooks import UserEvent, hookimpl
+from serfd.plugin_host.once.sightings import digest_of
+
+
+class Site:
+    """Four members whose hook notes its calls, and does not end for a payload in `slow`."""
+
+    def __init__(self, cluster, **table):
+        self.cluster, self.calls, self.slow = cluster, [], set()
+        self.broken = set()
+        site = self
+
+        class Job:
+            @hookimpl
+            async def user_event(self, agent, event):
+                site.calls.append(f"{agent.name}:{event.payload.decode()}")
+                if site.calls[-1] in site.broken:
+                    raise OSError("disk is full")
+                while event.payload.decode() in site.slow:
+                    await agent.sleep(0.1)
+
+        cluster.load(Job, on=cluster.names, once=True, **table)
+
+    def send(self, payload, *nodes, coalesce=False, wait=3):
+        name = envelope("deploy", nodes or None, None)
+        self.cluster.simulation.user_event("n1", name, payload.encode(), coalesce=coalesce)
+        self.cluster.simulation.pass_time(wait)
+
+
+@pytest.fixture
+def cluster(serf_cluster):
+    return serf_cluster(4, hook_timeout="5m")
+
+
+def test_one_of_the_chosen_members_calls(cluster):
+    site = Site(cluster)
+    site.send("v1", "n3", "n4")
+    assert site.calls in (["n3:v1"], ["n4:v1"])
+
+
+def test_a_member_that_is_not_chosen_holds_nothing_up(cluster):
+    site = Site(cluster)
+    site.slow = {"v1"}
+    site.send("v1", "n2")
+    site.send("v2", "n3")
+    assert site.calls == ["n2:v1", "n3:v2"]
+    site.slow.clear()
+
+
+def test_events_that_share_a_member_keep_their_order(cluster):
+    site = Site(cluster)
+    site.slow = {"v1"}
+    site.send("v1", "n2")
+    site.send("v2", "n2", "n3")
+    site.send("v3")
+    assert site.calls == ["n2:v1"]
+    site.slow.clear()
+    cluster.run(5)
+    assert [call[3:] for call in site.calls] == ["v1", "v2", "v3"]
+
+
+def test_an_event_waits_for_an_older_one_that_its_member_has_left_to_another(cluster):
+    site = Site(cluster)
+    site.slow, site.broken = {"v1"}, {"n1:v1"}
+    with cluster.errors_allowed():
+        site.send("v1", "n1", "n2")
+        site.send("v2", "n1")
+        assert site.calls == ["n1:v1", "n2:v1"]
+        site.slow.clear()
+        cluster.run(5)
+    assert site.calls[2:] == ["n1:v2"]
+
+
+def test_a_receipt_stands_only_for_events_with_the_same_choice(cluster):
+    site = Site(cluster)
+    site.send("v1", "n2", "n3", coalesce=True, wait=0.1)
+    site.send("v2", "n2", coalesce=True, wait=10)
+    assert [call[3:] for call in site.calls] == ["v1", "v2"]
+
+
+def test_the_last_release_cannot_claim_an_event_that_it_takes_for_a_plain_one():
+    name = envelope("deploy", ["n1"], None)
+    chosen = UserEvent(7, "deploy", b"v1", coalesce=False, envelope=name)
+    unopened = UserEvent(7, name, b"v1", coalesce=False)
+    assert digest_of(chosen) != digest_of(unopened)
+    assert key_of("user", chosen) != key_of("user", unopened)
+
+
+def test_a_stop_does_not_leave_an_event_to_members_that_are_not_chosen(cluster):
+    site = Site(cluster, durable=False)
+    site.slow = {"v1"}
+    site.send("v1")
+    caller = site.calls[0][:2]
+    site.send("v2", caller)
+    with cluster.errors_allowed():
+        cluster.stop(caller)
+    site.slow.clear()
+    assert "left to other members" not in cluster.log
+    assert "events are dropped" in cluster.log

@@ -1,0 +1,128 @@
+"""The judges of *In order*. The promise is for a connected cluster: see `Record.reaches`."""
+
+from itertools import combinations, takewhile
+from math import inf
+
+from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
+from tests.plugin_host.stories.record import End
+
+INVARIANT = "In order"
+POLL_TIME = 5
+"""Seconds by which a member's answer may precede the asker's call, if packets are lost."""
+
+
+def overlapping_calls(record):
+    for first, second in combinations(record.calls, 2):
+        member = first.life.member
+        is_shared = all(record.chosen_during(second.event, member))
+        if second.began < first.ended and is_shared and record.reaches(second, member):
+            yield f"{second} overlaps {first}"
+
+
+def overtaken_events(record):
+    """No call begins while an older event is still to be called at a member that can run it.
+
+    An event has no turn if it has reached that member after a newer one, as a coalescing event may,
+    or if a newer one has already passed it, as happens while the member is away.
+    """
+    for life in record.lives:
+        waits = record.waits(life)
+        for call in record.calls:
+            asked_at = call.began - (0 if call.life is life else _poll_time(record, call))
+            if not record.reaches(call, life.member) or not life.runs(asked_at, call.began):
+                continue
+            if _has_lost_its_turn(life, call.began):
+                continue
+            for older in takewhile(lambda it, call=call: it.ltime < call.event.ltime, waits):
+                since, until = waits[older]
+                if not _share_a_member(record, older, call):
+                    continue
+                if since < asked_at and call.began < until and not _is_passed(record, older, call):
+                    yield f"{call} overtakes {older}, which waits at {life}"
+
+
+def replaced_events(record):
+    """No call for a coalescing event begins after its replacement has worked.
+
+    That takes a member which is in reach, and remembers the replacement.
+    """
+    worked = [it for it in record.calls if it.has_worked]
+    for newer, late in combinations(record.calls, 2):
+        if newer in worked and newer.event.may_replace(late.event) and newer.ended <= late.began:
+            for witness in record.lives:
+                if _knows(record, witness, newer, late) and is_asked(record, witness, late):
+                    yield f"{late} follows {newer}, as {witness} knows"
+
+
+def replaced_events_at_the_end(record):
+    """Without `once`: a member's last call of a name is not for an event that it has replaced.
+
+    A replay may bring the older event again, but then the newer one must follow.
+    """
+    for life in record.lives:
+        calls = [it for it in record.calls if it.life.member == life.member]
+        for last in {it.event.name: it for it in calls}.values():
+            for newer in {it.event for it in calls if it.has_worked}:
+                if _has_replaced(life, last.event, newer):
+                    yield f"{last} is the last, although {life} has replaced it by {newer}"
+
+
+def _share_a_member(record, event, call):
+    both = (event, call.event)
+    return any(all(record.chosen_during(one, member)[-1] for one in both) for member in call.sees)
+
+
+def _poll_time(record, call):
+    is_lossy = any(began <= call.began <= ended + POLL_TIME for began, ended in record.losses)
+    return POLL_TIME if is_lossy else 0.1
+
+
+def _is_passed(record, event, call):
+    worked = (it for it in record.calls if it.has_worked and it.ended <= call.began)
+    return any(event.ltime < it.event.ltime < call.event.ltime for it in worked)
+
+
+def _has_lost_its_turn(life, moment):
+    postponed = [it for it in life.calls if it.end is End.POSTPONED and it.began < moment]
+    head = [it for it in postponed if it.event is postponed[-1].event]
+    return bool(head) and head[0].began + HOLD_UP_MAX <= moment < head[-1].began + HOLD_UP_MAX
+
+
+def _has_replaced(life, older, newer):
+    order = [it for it in life.coalesced if it in (older, newer)]
+    return newer.may_replace(older) and order == [older, newer]
+
+
+def _knows(record, life, newer, late):
+    """Whether a daemon had learned that one call has made the other needless."""
+    if life is newer.life:
+        stored = late.life.earlier if record.setup.durable else None
+        is_stored = (
+            stored is not None
+            and late.event in stored.coalesced
+            and stored.mailbox.get(late.event, inf) >= stored.stopping_at
+        )
+        is_replaceable = is_stored and late.event not in late.life.accepted
+        return is_replaceable or _has_replaced(life, late.event, newer.event)
+    learned_at = max(newer.ended, life.mailbox.get(newer.event, late.began)) + POLL_TIME
+    is_idle = any(learned_at <= it.at < late.began and not it.waiting for it in life.statuses)
+    return (
+        _has_replaced(life, late.event, newer.event)
+        and is_idle
+        and record.failed_at(newer.event, life.member) > newer.ended
+        and not record.was_cut(newer.began, learned_at)
+    )
+
+
+def is_asked(record, witness, call):
+    """Whether the caller reaches the witness, or a later daemon that has its receipts."""
+    setup, life = record.setup, record.life_of(witness.member, call.began)
+    if life is None or not record.reaches(call, witness.member):
+        return False
+    while life is not witness:
+        life = life.earlier
+        if life is None or not setup.has_snapshots:
+            return False
+        if life.has_left and not setup.rejoins_after_leave:
+            return False
+    return True

@@ -1,0 +1,125 @@
+"""With `once`, a member that was away learns what has become of its failed events."""
+
+import pytest
+
+from serfd.plugin_host.once.deliveries import OnceDeliveries
+from serfd.plugin_host.once.poller import Poller
+from tests.plugin_host.triage.operating import MEMBERS, fail_everywhere, notes, refusal
+
+
+@pytest.fixture
+def op(operate):
+    return operate(once=True, durable=True)
+
+
+def test_a_deploy_that_has_failed_everywhere_keeps_its_note_after_a_full_restart(op):
+    fail_everywhere(op, "v1")
+    for member in MEMBERS:
+        op.cluster.restart(member)
+    op.wait(30)
+    assert [len(notes(op, on=member)) for member in MEMBERS] == [1, 1, 1]
+
+
+@pytest.mark.parametrize(("coalesce", "state"), [(True, "replaced"), (False, "failed")])
+def test_a_success_after_a_full_restart_ends_the_notes(op, coalesce, state):
+    fail_everywhere(op, "v1", coalesce=coalesce)
+    for member in MEMBERS:
+        op.cluster.restart(member)
+    op.send("v2", coalesce=coalesce, wait=10)
+    for member in MEMBERS:
+        assert (op.states(on=member)["v1"], notes(op, on=member)) == (state, [])
+
+
+@pytest.mark.parametrize(("action", "state"), [("retry", "handled"), ("skip", "skipped")])
+def test_a_returning_member_learns_of_a_retry_or_a_skip(op, action, state):
+    fail_everywhere(op, "v1")
+    op.cluster.fail("n2")
+    getattr(op, action)("v1", wait=5)
+    op.cluster.restart("n2")
+    op.wait(5)
+    assert (op.states(on="n2"), notes(op, on="n2")) == ({"v1": state}, [])
+
+
+def test_a_failure_that_a_replay_has_superseded_is_asked_about_too(op):
+    fail_everywhere(op, "v1")
+    op.cluster.fail("n2")
+    op.retry("v1", wait=5)
+    op.send("v2", wait=5)
+    op.cluster.restart("n2")
+    op.cluster._hosts["n2"].daemon.agent.publish(op.cluster.user_events("n1")[-1])
+    op.wait(5)
+    assert op.states(on="n2") == {"v1": "handled", "v2": "handled"}
+
+
+def test_a_member_that_was_cut_off_learns_of_a_retry(op):
+    fail_everywhere(op, "v1")
+    with op.cluster.partition("n3"):
+        op.retry("v1", wait=5)
+    op.wait(10)
+    assert (op.states(on="n3"), op.done) == ({"v1": "handled"}, ["v1"])
+
+
+@pytest.fixture
+def deaf_to_v2(op, monkeypatch):
+    """n2 never gets the deploy v2, like a member that ignores the events from before its join."""
+    put = OnceDeliveries.put
+
+    def put_unless_missed(deliveries, event):
+        if (deliveries._plugin.agent.name, getattr(event, "payload", b"")) != ("n2", b"v2"):
+            put(deliveries, event)
+
+    monkeypatch.setattr(OnceDeliveries, "put", put_unless_missed)
+
+
+@pytest.mark.usefixtures("deaf_to_v2")
+@pytest.mark.parametrize(("coalesce", "state"), [(True, "replaced"), (False, "failed")])
+def test_a_returning_member_learns_of_a_newer_success_that_it_has_missed(op, coalesce, state):
+    fail_everywhere(op, "v1", coalesce=coalesce)
+    op.cluster.fail("n2")
+    op.send("v2", coalesce=coalesce, wait=10)
+    op.cluster.restart("n2")
+    op.wait(5)
+    assert (op.states(on="n2"), notes(op, on="n2")) == ({"v1": state}, [])
+    if not coalesce:
+        assert "has been handled" in refusal(op.retry("v1", on="n2"))
+
+
+@pytest.mark.usefixtures("deaf_to_v2")
+def test_it_also_learns_of_a_newer_event_that_was_waiting_at_its_return(op):
+    fail_everywhere(op, "v1")
+    op.cluster.fail("n2")
+    op.stuck = {"v2"}
+    op.send("v2", wait=10)
+    op.cluster.restart("n2")
+    op.wait(60)
+    assert len(notes(op, on="n2")) == 1
+    op.stuck.clear()
+    op.wait(1100)
+    assert (op.done, notes(op, on="n2")) == (["v2"], [])
+
+
+def test_the_replay_of_an_older_success_does_not_end_the_note(op):
+    op.send("v0", wait=5)
+    (older,) = op.cluster.user_events("n2")
+    fail_everywhere(op, "v1")
+    op.cluster.restart("n2")
+    op.cluster._hosts["n2"].daemon.agent.publish(older)
+    op.wait(10)
+    assert op.states(on="n2") == {"v0": "handled", "v1": "failed"}
+    assert len(notes(op, on="n2")) == 1
+
+
+def test_questions_need_a_failed_event_and_a_join_and_come_to_an_end(op, monkeypatch):
+    rounds = []
+    inquire = Poller.inquire
+    monkeypatch.setattr(Poller, "inquire", lambda *args: rounds.append(1) or inquire(*args))
+    op.cluster.restart("n2")
+    op.wait(10)
+    fail_everywhere(op, "v1")
+    assert rounds == []
+    op.cluster.restart("n2")
+    op.wait(1100)
+    assert rounds
+    rounds.clear()
+    op.wait(1100)
+    assert rounds == []

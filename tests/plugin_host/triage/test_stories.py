@@ -1,0 +1,30 @@
+"""Retries and skips break no invariant of delivery while faults overlap."""
+
+import pytest
+
+from serfd.plugin_host.once.ledger import Ledger
+from serfd.plugin_host.triage.triage import Triage
+from tests.plugin_host.triage.stories import STORIES
+
+FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5)]
+FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35)]
+
+
+@pytest.mark.parametrize("seed", FIRST + FURTHER)
+@pytest.mark.parametrize("kind", STORIES)
+def test_the_invariants_hold(kind, seed):
+    story = STORIES[kind](seed)
+    assert story.play() == [], story.diary
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "owner", "method", "judge"),
+    [
+        ("once", Ledger, "skip", "skipped_calls"),
+        ("durable", Triage, "why_outdated", "undone_events"),
+    ],
+)
+def test_a_judge_notices_a_broken_rule(monkeypatch, kind, owner, method, judge):
+    monkeypatch.setattr(owner, method, lambda *_: "")
+    assert judge in (it.judge for seed in range(1, 9) for it in STORIES[kind](seed).play())
