@@ -67,6 +67,8 @@ class Poll(Struct):
     """How often this node's hook has failed for these items, or has postponed them."""
     last_call: int = NO_CALL
     """The highest number of a call about any of their subjects."""
+    asked: set[str] = set()
+    """The members that have answered, or whose silence has been counted."""
     must_wait: bool = False
     awaited: str = ""
     """The member that is the reason for `must_wait`."""
@@ -199,6 +201,7 @@ class Ledger:
 
     def was_silent(self, poll: Poll, member: str) -> None:
         """Note that a member has sent no readable answer in time."""
+        poll.asked.add(member)
         if self.peers.is_awaited(member):
             poll.wait_for(member, is_silent=True)
 
@@ -210,6 +213,7 @@ class Ledger:
         if answer is not None and len(answer.items) != len(items):
             self.was_silent(poll, member)
             return
+        poll.asked.add(member)
         self.peers.answered(member, has_plugin=answer is not None)
         if answer is None:
             return

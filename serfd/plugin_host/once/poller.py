@@ -100,6 +100,12 @@ class Poller:
             unasked = [name for name in failed if name not in self._out_of_reach]
             await self._ask_together(poll, unasked)
             self._ledger.review(poll)
+        # A member that has joined or returned during the poll may be in a call.
+        while poll.open_items and not poll.must_wait:
+            arrivals = self._outlook.others().difference(poll.asked, spared)
+            if not arrivals:
+                break
+            await self._ask_until_decided(poll, sorted(arrivals))
 
     async def check(self, event: MemberEvent | UserEvent) -> Poll:
         """Ask what has become of an event, without claiming it."""

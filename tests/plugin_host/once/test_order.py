@@ -173,6 +173,26 @@ def test_a_stored_receipt_does_not_fit_a_new_event_after_the_clock_has_gone_back
     assert deploys(desk) == ["v1", "v1"]
 
 
+def test_a_member_that_appears_during_a_poll_is_asked_too(serf_cluster, desk):
+    cluster = serf_cluster(5)
+    simulation = cluster.simulation
+    plugin = type("Deploys", (), {"user_event": desk.plugin.user_event})
+    cluster.load(plugin, on=["n1", "n5"], once=True, hook_timeout="5m")
+    desk.seconds = 20
+    with simulation.partition(["n4", "n5"]):
+        cluster.run(90)
+        simulation.user_event("n5", "deploy", b"v1", coalesce=False)
+        simulation.pass_time(5)
+        simulation.pause("n2", 1.5)  # n1's poll lasts until n2 answers
+        simulation.user_event("n1", "deploy", b"v2", coalesce=False)
+        simulation.pass_time(0.1)
+    simulation.join("n1", "n5")
+    simulation.pass_time(5)
+    begun = list(desk.begun)
+    cluster.run(60)
+    assert (begun, deploys(desk)) == (["n5"], ["v1", "v2"])
+
+
 def test_a_partition_that_heals_repeats_no_call(serf_cluster, desk):
     cluster = serf_cluster(4)
     cluster.load(desk.plugin, on=cluster.names, once=True)
