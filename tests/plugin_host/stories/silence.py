@@ -31,7 +31,7 @@ def silent_waits(record):
 
 
 def unlisted_failures(record):
-    """A member stays listed after three events have failed there, and worked on others."""
+    """A member stays listed after three events have failed there, and worked at once on others."""
     for life in record.lives:
         for status in life.statuses:
             calls = [it for it in life.calls if it.ended <= status.at]
@@ -39,7 +39,8 @@ def unlisted_failures(record):
             failed = {it.event for it in calls if it.has_failed and it.began > since}
             # An event that no other member had at the time counts as lost, whatever follows.
             lost = status.lost - next(it.lost for it in life.statuses if it.at >= since)
-            if len(failed) - lost < FAILURES_MAX or record.was_cut(since, status.at):
+            blamed = sum(map(_has_worked_at_once, failed))
+            if blamed - lost < FAILURES_MAX or record.was_cut(since, status.at):
                 continue
             is_outdone = all(_worked_at(it) + LAG < status.at for it in failed)
             if is_outdone and not any(it.kind == "plugin" for it in status.problems):
@@ -85,6 +86,16 @@ def false_alarms(record):
 
 def _worked_at(event):
     return min((it.ended for it in event.calls if it.has_worked), default=inf)
+
+
+def _has_worked_at_once(event):
+    """Whether the event's first success was the first attempt of that member."""
+    have_tried = set()
+    for call in event.calls:
+        if call.has_worked:
+            return call.life not in have_tried
+        have_tried.add(call.life)
+    return False
 
 
 def _own_moves(life):

@@ -84,6 +84,14 @@ def broken_member(fleet):
     fleet.run(20)
 
 
+def outages_that_end_first_on_one_member(fleet):
+    fleet.hooks.afflict("n1", "fails", 100)
+    for _ in range(3):
+        fleet.hooks.afflict("n2", "fails", 3)
+        jobs(fleet, "n1", 1, gap=20)
+    fleet.run(20)
+
+
 def event_that_fails_everywhere(fleet):
     fleet.hooks.poisoned.add(fleet.send("n1", "job", coalesces=False))
 
@@ -228,6 +236,13 @@ def test_a_judge_finds_the_damage(monkeypatch, invariant, judge, steps, setup, d
 def test_every_judge_has_been_seen_to_fail():
     judges = {it.__name__ for it in (*OrderStory.judges, *DurableStory.judges)}
     assert judges == {case[1] for case in CASES}
+
+
+def test_a_member_need_not_be_listed_for_events_that_have_failed_on_the_other_too():
+    story = story_of(outages_that_end_first_on_one_member, ONCE._replace(event_retries=2))
+    assert story.play() == [], story.diary
+    failed = {it.event for it in story.record.calls if it.life.member == "n1" and it.has_failed}
+    assert len(failed) == 3
 
 
 def test_a_member_that_stops_during_a_cut_leaves_no_event_to_the_others():
