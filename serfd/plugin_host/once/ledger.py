@@ -323,8 +323,8 @@ class Ledger:
                     entry.is_superseded = self.replacements.is_borrowed(receipt)
             elif theirs := turns.find(asked, own.for_others):
                 entry.declines = True
-                if question.purpose is Purpose.CLAIM and own.keeps_turn:
-                    self._judge_foreign_claim(theirs, asked, entry, own)
+                if question.purpose is Purpose.CLAIM:
+                    self._judge_foreign_claim(asker, theirs, asked, entry, own)
             elif question.purpose is Purpose.CLAIM:
                 self._judge_claim(_Rank(question.failures, asker), asked, entry, own, now)
             entries.append(entry)
@@ -448,15 +448,29 @@ class Ledger:
             entry.caller = as_bytes(self._member_in_call)[:CALLER_MAX]
 
     def _judge_foreign_claim(
-        self, event: UserEvent, asked: ItemQuestion, entry: ItemAnswer, own: Position
+        self, asker: str, event: UserEvent, asked: ItemQuestion, entry: ItemAnswer, own: Position
     ) -> None:
         """Complete the answer to a claim of an event for which this member was not chosen."""
+        claim = self._own_claim
+        is_calling = claim.is_calling and not claim.is_over
+        older = []
+        # If this node's own claim shares a member with the asker's, the calls must not overlap.
+        for item in () if claim.is_over else claim.items[:1]:
+            claimed = turns.find(item, own.user_events())
+            if claimed is None or not any(turns.sharing_a_member(event, [claimed], own.members)):
+                continue
+            if is_calling:
+                entry.is_busy = True
+            elif turns.precedes(asked, item):
+                claim.wait_for(asker)
+            else:
+                older.append(item.digest)
         # The asker may have failed at an older event for both, and left it to this member.
-        queued = turns.older_than(asked, own.user_events(), self._receipts)
-        shared = turns.sharing_a_member(event, queued, own.members)
-        entry.older = list(dict.fromkeys(self._to_name(shared)))
-        if entry.older:
-            is_calling = self._own_claim.is_calling and not self._own_claim.is_over
+        if own.keeps_turn:
+            queued = turns.older_than(asked, own.user_events(), self._receipts)
+            older += self._to_name(turns.sharing_a_member(event, queued, own.members))
+        entry.older = list(dict.fromkeys(older))
+        if entry.is_busy or entry.older:
             caller = self._own_name if is_calling else self._member_in_call
             entry.caller = as_bytes(caller)[:CALLER_MAX]
 

@@ -56,7 +56,7 @@ def sharing_a_member(
     return (other for other in others if chosen(other.envelope) & chosen(event.envelope))
 
 
-def find(asked: ItemQuestion, events: Iterable[UserEvent]) -> UserEvent | None:
-    """Return the user event that a question is about, if it is among these."""
+def find(asked: Item | ItemQuestion, events: Iterable[UserEvent]) -> UserEvent | None:
+    """Return the user event that an item or a question is about, if it is among these."""
     of_its_time = (event for event in events if event.ltime == asked.ltime)
     return next((event for event in of_its_time if digest_of(event) == asked.digest), None)

@@ -65,6 +65,33 @@ def test_events_that_share_a_member_keep_their_order(cluster):
     assert [call[3:] for call in site.calls] == ["v1", "v2", "v3"]
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_events_that_share_a_member_do_not_overlap_even_if_none_is_older(serf_cluster, seed):
+    cluster = serf_cluster(4, seed=seed, hook_timeout="5m")
+    site = Site(cluster)
+    site.slow = {"v1", "v2"}
+    simulation = cluster.simulation
+    for sender, payload in ("n1", b"v1"), ("n2", b"v2"):  # both get the same Lamport time
+        name = envelope("deploy", [sender, "n3"], None)
+        simulation.user_event(sender, name, payload, coalesce=False)
+    simulation.pass_time(5)
+    begun = list(site.calls)
+    site.slow.clear()
+    cluster.run(5)
+    assert (len(begun), len(site.calls)) == (1, 2), begun
+
+
+def test_an_event_that_was_coalescing_waits_for_a_newer_call_that_shares_a_member(cluster):
+    site = Site(cluster)
+    site.slow = {"v2"}
+    site.send("v1", "n3", "n4", coalesce=True, wait=0.1)
+    site.send("v2", "n1", "n3", wait=10)
+    begun = list(site.calls)
+    site.slow.clear()
+    cluster.run(5)
+    assert (begun, len(site.calls)) == (["n1:v2"], 2)
+
+
 def test_an_event_waits_for_an_older_one_that_its_member_has_left_to_another(cluster):
     site = Site(cluster)
     site.slow, site.broken = {"v1"}, {"n1:v1"}

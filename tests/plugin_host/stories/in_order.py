@@ -14,8 +14,9 @@ POLL_TIME = 5
 def overlapping_calls(record):
     for first, second in combinations(record.calls, 2):
         member = first.life.member
-        is_shared = all(record.chosen_during(second.event, member))
-        if second.began < first.ended and is_shared and record.reaches(second, member):
+        if second.began >= first.ended or not record.reaches(second, member):
+            continue
+        if _share_a_member(record, first.event, second.event, first.sees & second.sees):
             yield f"{second} overlaps {first}"
 
 
@@ -35,7 +36,7 @@ def overtaken_events(record):
                 continue
             for older in takewhile(lambda it, call=call: it.ltime < call.event.ltime, waits):
                 since, until = waits[older]
-                if not _share_a_member(record, older, call):
+                if not _share_a_member(record, older, call.event, call.sees):
                     continue
                 if since < asked_at and call.began < until and not _is_passed(record, older, call):
                     yield f"{call} overtakes {older}, which waits at {life}"
@@ -67,9 +68,9 @@ def replaced_events_at_the_end(record):
                     yield f"{last} is the last, although {life} has replaced it by {newer}"
 
 
-def _share_a_member(record, event, call):
-    both = (event, call.event)
-    return any(all(record.chosen_during(one, member)[-1] for one in both) for member in call.sees)
+def _share_a_member(record, event, other, members):
+    both = (event, other)
+    return any(all(record.chosen_during(one, member)[-1] for one in both) for member in members)
 
 
 def _poll_time(record, call):
