@@ -54,7 +54,7 @@ def test_serfctl_uses_a_unix_socket(listening, path):
     assert serfctl("members", where).startswith("alone  127.0.0.1:")
     assert "name = alone" in serfctl("info", where)
     assert "dispatched!" in serfctl("event", where, "deploy", "v1")
-    assert "Ack from 'alone'" in serfctl("query", where, "load")
+    assert "Ack from 'alone'" in run(SERFCTL, "query", where, "load").stdout
     assert serfctl("members", env={"SERF_RPC_ADDR": f"unix:{path}"}).startswith("alone  ")
     assert f"RPC addr: 'unix:{path}'" in agent.log()
     accepted = rf"Accepted client: process [1-9]\d* of user {os.getuid()}\n"
@@ -149,7 +149,7 @@ def test_serfctl_uses_tls(encrypted, authority):
     assert serfctl("members", *how).startswith("secret  127.0.0.1:")
     assert "name = secret" in serfctl("info", *how)
     assert "dispatched!" in serfctl("event", *how, "deploy", "v1")
-    assert "Ack from 'secret'" in serfctl("query", *how, "load")
+    assert "Ack from 'secret'" in run(SERFCTL, "query", *map(str, how), "load").stdout
     env = {"SERF_RPC_ADDR": agent.rpc_addr, "SERFD_RPC_TLS_CA": str(authority.file)}
     assert serfctl("members", env=env).startswith("secret  ")
     # The reply to `leave` is the last thing that the daemon sends.

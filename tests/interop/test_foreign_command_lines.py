@@ -190,10 +190,10 @@ def test_both_tools_print_the_same_json_about_an_agent(trio, kind, words):
 
 @BOTH_KINDS
 def test_both_tools_print_the_same_json_for_a_query(trio, kind):
-    real, ours = (
-        json.loads(ask(tool, trio[kind], "query", "-format=json", "-timeout=3s", "load").output)
-        for tool in ("serf", "serfctl")
-    )
+    query = "query", f"-rpc-addr={trio[kind].rpc_addr}", "-format=json", "-timeout=3s", "load"
+    by_serf, by_serfctl = run(TOOLS["serf"], *query), run(TOOLS["serfctl"], *query)
+    assert by_serfctl.stderr == "No answer (down): gone\n"
+    real, ours = json.loads(by_serf.stdout), json.loads(by_serfctl.stdout)
     assert sorted(real.pop("Acks")) == sorted(ours.pop("Acks")) == ["n-ours", "n-real"]
     assert real == ours == {"Responses": {"n-ours": "hi\n", "n-real": "hi\n"}}
 
