@@ -58,6 +58,25 @@ def test_a_node_that_joined_after_the_end_does_not_believe_the_sleeper_either():
     assert "new" not in joins_of(cluster, "n1", 0) + joins_of(cluster, "n2", 0)
 
 
+def test_a_node_that_joined_during_the_suspicion_does_not_believe_the_sleeper_either():
+    cluster = make(4, 1)
+    wakes_at = cluster.now + ASLEEP
+    with cluster.partition(["n0"]):
+        cluster.pause("n0", ASLEEP)
+        # Late, because any state exchange after the verdict would tell the newcomer of it.
+        cluster.pass_time(ASLEEP - 8)
+        cluster.kill("n1")
+        cluster.run_until(lambda: "n1" in cluster.processes["n3"].suspects, 4)
+        cluster.start("new")
+        cluster.join("new", "n3")
+        cluster.pass_time(wakes_at - cluster.now - 0.01)
+    assert cluster.statuses("n1", seen_by=["n2", "n3"]) == {Status.FAILED}
+    cluster.join("new", "n0")
+    cluster.pass_time(5)
+    assert cluster.statuses("n0") == {Status.ALIVE}
+    assert "new" not in joins_of(cluster, "n1", 0)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("late", ["n0", "n3"])
 def test_a_newcomer_trusts_no_list_with_the_dead_whichever_answer_comes_first(late):

@@ -106,6 +106,20 @@ def test_confirmations_are_passed_on_and_shorten_the_timeout() -> None:
     assert dies_at(one) == pytest.approx(4.0, abs=0.01)
 
 
+@pytest.mark.parametrize(
+    ("answering", "is_trusted"), [(["n3"], True), ([], False)], ids=["heard", "unheard"]
+)
+def test_a_node_that_is_cut_off_just_before_its_verdict_does_not_trust_it(answering, is_trusted):
+    one = OneNode("n2", "n3")
+    one.hear(Suspect(1, "n2", "n3"))
+    one.run_until(3.4, answering=["n3"])  # The suspicion lasts 4 s, and its last ping 0.5 s.
+    while state(one, "n2") is State.SUSPECT:
+        assert one.now < 10
+        one.run_until(one.node.next_wakeup(), answering=answering)
+    assert one.statuses()["n2"] == "failed"
+    assert bool(one.node.trust) is is_trusted
+
+
 def test_a_newer_incarnation_ends_a_suspicion() -> None:
     one = suspect_of_four()
     one.hear(OneNode.alive("n2", 2))
