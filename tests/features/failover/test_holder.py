@@ -183,19 +183,20 @@ class Twins:
 
     def __init__(self, agent):
         self.agent, self.taken = agent, 0
-        self.owners = [self.own() for _ in range(2)]
+        self.stop_times = [0.02, 0.02]
+        self.owners = [self.own(index) for index in range(2)]
 
-    def own(self):
+    def own(self, index):
+        async def release():
+            await self.agent.sleep(self.stop_times[index])
+
         owners = Owners(self.agent, quorum="majority of 3", prefer=["n1"])
         lease = owners.lease("x", lambda: holder.want(is_wanted=lease.is_held))
-        holder = Holder(self.agent, "x", take=self.take, release=self.release, lease=lease)
+        holder = Holder(self.agent, "x", take=self.take, release=release, lease=lease)
         return owners
 
     async def take(self):
         self.taken += 1
-
-    async def release(self):
-        await self.agent.sleep(0.02)
 
 
 @pytest.mark.slow
@@ -207,6 +208,23 @@ def test_a_lease_that_is_given_back_ends_no_other_on_its_node(serf_cluster):
     nodes[0].owners[0].close()
     cluster.run(10)
     assert [node.taken for node in nodes] == [2, 0, 0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("apart", [0.1, 0.5, 1])
+def test_a_successor_waits_for_the_slower_stop_of_two_leases_on_one_node(serf_cluster, apart):
+    cluster = serf_cluster(3)
+    holder, *others = cluster.load(Twins, on=cluster.names)
+    cluster.run(20)
+    holder.stop_times[0] = 8
+    holder.owners[0].close()
+    cluster.simulation.pass_time(apart)
+    holder.owners[1].close()
+    cluster.simulation.pass_time(7.5 - apart)
+    taken_during_the_stop = sum(node.taken for node in others)
+    cluster.run(5)
+    assert taken_during_the_stop == 0
+    assert any(node.taken for node in others)
 
 
 @pytest.mark.parametrize(

@@ -530,6 +530,25 @@ def test_an_occurrence_runs_once_or_is_logged_whenever_its_holder_is_lost(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("quorum", [0, "majority of 3"])
+def test_an_occurrence_whose_announcement_got_no_votes_runs_after_its_holder_has_failed(
+    serf_cluster, monkeypatch, quorum
+):
+    cluster = serf_cluster(3)
+    turns, owner = once(cluster, monkeypatch, quorum=quorum)
+    simulation = cluster.simulation
+    others = [name for name in cluster.names if name != owner]
+    with simulation.slow(owner, 0.1):
+        simulation.pass_time(60.25 - cluster.now)  # the announcement is on its way
+        with simulation.cut(others, [owner]):
+            simulation.pass_time(3.25)  # it has stopped waiting for votes, but still holds
+            cluster.fail(owner)
+    cluster.run(95 - cluster.now)
+    assert [at for at, _ in turns] == [20, 40, 60, 80]
+    assert "has missed" not in cluster.log
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "turns_alone"), [(2, 2), (3, 0)])
 def test_a_reload_does_not_change_whether_an_isolated_member_goes_on(
     serf_cluster, monkeypatch, size, turns_alone

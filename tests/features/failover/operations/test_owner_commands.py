@@ -119,6 +119,18 @@ def test_a_move_is_one_handover_and_lasts(lamps, settings):
         assert starts() == [to]
 
 
+def test_the_holder_lets_go_as_soon_as_a_quorum_has_answered_the_target_of_a_move(lamps):
+    cluster = lamps(5, quorum="majority of 5")
+    simulation = cluster.simulation
+    # n1 asks n3 before a third voter has answered n3, and so must ask again.
+    with simulation.slow("n2", 0.01), simulation.slow("n4", 0.01), simulation.slow("n5", 0.01):
+        moved = resources(cluster, "n6").move("lamp", "n3")
+        simulation.pass_time(0.3 + 0.15)  # the stop, and a few round trips
+        running = set(RUNNING)
+        holder = result(cluster, moved).holder
+    assert (running, holder, starts()) == (set(), "n3", ["n3"])
+
+
 @pytest.mark.parametrize("apart", [0, 0.2, 0.45])
 def test_of_two_moves_at_the_same_time_one_wins_and_the_other_says_so(lamps, apart):
     cluster = lamps(**MAJORITY)
