@@ -13,6 +13,8 @@ from tests.end_to_end.delivery_history import Fault
 ONCE = ("tickets", "deploy")
 DURABLE = ("deploy", "journal")
 ENDS = ("stop", "leave", "kill")
+QUIESCENT = 1.0
+"""Seconds for which a member holds a coalescing event at least, so that a newer one replaces it."""
 MOMENT = 2.0
 """Seconds before its end in which a member may not have told the others what it has done."""
 AFTERMATH = 35.0
@@ -192,7 +194,8 @@ def _replaced_too_late(history, plugin, member, unhandled):
         for event in own:
             if fault.began - MOMENT <= event.at <= fault.ended and event not in unhandled:
                 heirs = [it for it in handled if it.name == event.name and it.ltime >= event.ltime]
-                if event.at <= fault.began + MOMENT and all(it.at > fault.ended for it in heirs):
+                too_late = max(fault.ended, event.at + QUIESCENT)
+                if event.at <= fault.began + MOMENT and all(it.at > too_late for it in heirs):
                     found.append(event)
     return found
 
