@@ -178,7 +178,7 @@ def test_a_command_that_fails_is_logged_and_repeated_until_it_succeeds(serf_clus
         cluster.load("owner", things={"backup": {"gained": command}})
         cluster.settle()
         assert "exit status 3; next attempt in 1 s" in cluster.log
-        assert "backup: no disk" in cluster.log
+        assert "'backup': no disk" in cluster.log
         assert len(cluster.log) < 2048
         assert cluster.stats().last_error.endswith("exit status 3")
         assert cluster.query("_owner") == {"n1": b"backup=taking"}
