@@ -335,7 +335,7 @@ def test_the_limits_on_the_page_about_scripts_are_correct():
     page = (ROOT / "docs/plugins/script.md").read_text()
     assert f"SIGKILL {KILL_AFTER:g} s later" in page
     assert "The last 8 KiB" in page
-    assert bundled("script").OUTPUT_MAX == 8 * 1024
+    assert bundled("script").failed_runs.OUTPUT_MAX == 8 * 1024
 
 
 def test_the_example_of_all_hooks_implements_each_and_counts_its_calls(serf_cluster, tmp_path):

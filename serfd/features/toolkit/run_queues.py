@@ -12,8 +12,6 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred
 
-__all__ = ["RunQueues", "QueuedRun", "RunLimits"]
-
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class QueuedRun:

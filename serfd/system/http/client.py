@@ -16,8 +16,6 @@ from serfd.system.http.exchange import Exchange, Url, merged, tls_context
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-__all__ = ["HttpTarget", "HttpPost", "HttpReply"]
-
 RETRY_AFTER_MAX = 300.0
 """Seconds: the longest pause that a receiver can ask for."""
 

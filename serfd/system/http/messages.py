@@ -5,8 +5,6 @@ from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple, Protocol
 
-__all__ = ["BadRequest", "HttpAnswer", "HttpPeer", "HttpRequest", "HttpStream", "problem"]
-
 JSON: Final = "application/json"
 PROBLEM: Final = "application/problem+json"
 TEXT: Final = "text/plain; charset=utf-8"

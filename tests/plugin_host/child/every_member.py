@@ -22,7 +22,7 @@ from serfd.hooks import (
     Topic,
     hookimpl,
 )
-from serfd.protocol.extensions.leases.votes import Ballot
+from serfd.protocol.wire.ballots import Ballot
 
 KEY, OTHER_KEY = "A" * 22 + "==", "B" * 21 + "A=="
 BALLOT = Ballot(b"key", 7, 1, 1.0)

@@ -32,8 +32,6 @@ from serfd.protocol.wire.ballots import (
 )
 from serfd.protocol.wire.swim_messages import Ack, Ping, encode
 
-__all__ = ["Ballot", "Vote", "Votes"]
-
 ASKED_MAX = 4096
 """Pings with one ballot whose acks a node waits for; beyond that, it forgets the oldest."""
 BUNDLES_MAX = 512
