@@ -14,6 +14,7 @@ import msgspec
 import pytest
 from twisted.internet.defer import succeed
 
+from plugins.script.failed_runs import OUTPUT_MAX
 from scripts import main_api
 from serfd.base.errors import ConfigError
 from serfd.config.durations import Seconds
@@ -23,7 +24,6 @@ from serfd.events import MemberEventKind, QueryAnswer, QueryDone
 from serfd.hooks import FileSettings, OwnedSettings, Owners, Status, hookimpl
 from serfd.plugin_host.api import specs
 from serfd.system.subprocesses.process import KILL_AFTER, ProcessResult
-from tests.plugins.values import bundled
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/guides/plugins.md").read_text()
@@ -335,7 +335,7 @@ def test_the_limits_on_the_page_about_scripts_are_correct():
     page = (ROOT / "docs/plugins/script.md").read_text()
     assert f"SIGKILL {KILL_AFTER:g} s later" in page
     assert "The last 8 KiB" in page
-    assert bundled("script").failed_runs.OUTPUT_MAX == 8 * 1024
+    assert OUTPUT_MAX == 8 * 1024
 
 
 def test_the_example_of_all_hooks_implements_each_and_counts_its_calls(serf_cluster, tmp_path):
