@@ -283,7 +283,7 @@ WRITERS = {
     "serfd/features/services/last_provisions.py": ["last-instances.json"],
     "serfd/features/services/registry.py": ["services.json"],
     "serfd/agent/kept_tags.py": ["changed-tags.json"],
-    "serfd/daemon/key_mark.py": ["encrypted.json"],
+    "serfd/daemon/key_mark.py": ["encrypted.json", "encrypted.json"],  # at the start, or later
     "serfd/agent/stored_tags.py": ["tags_file"],
     "serfd/features/services/checks/reports.py": ["service-reports.json"],
     "serfd/daemon/failed_check.py": ["refused-reload"],
