@@ -1,7 +1,7 @@
 """Loads plugins and calls their hooks. Each part imports only from those that follow it.
 
 - `host.py`, with the modules beside it: the plugins of one daemon, a reload, and queries.
-- `triage/`: `serfctl deliveries`, which lists, retries and skips events.
+- `dead_letters/`: `serfctl deliveries`, which lists, retries and skips events.
 - `durable/`, `once/`, `resync/`: storing events, one call for all members, and catching up on
   members. You can leave them unread.
 - `delivery/`: the life of one plugin, and its events.
@@ -16,23 +16,15 @@ Terms:
 
 - A plugin's *table* is its section `[plugins.NAME]`. It has the plugin's own *settings*, and the
   *options* that serfd reads, such as `durable`. A value *from outside* comes from `[from_env]` or
-  `[from_file]`; if it may be a secret, no error may quote it.
-- A *bundled* plugin comes with serfd. A *drop-in* is a file in `drop_in_dir`, and needs no table.
-- A *child* is the process of a plugin with `own_process`. Events that it gets while it still
-  handles an earlier one are sent *ahead*.
-- The *mailbox* is the queue of events that wait for one plugin, each under an integer key. With a
-  `state_dir`, a *journal* keeps it on disk. An event's *fate* says what has been done for it, and
-  the event is *open* while its scripts outlast its hook.
-- The node *holds* a user event while it coalesces it with newer ones of its name, and then *emits*
-  it to the plugins.
-- A hook *postpones* its event by raising `RetryLater`, which is no failure. A *rest* is the pause
-  before serfd calls a plugin that keeps failing again.
-- The *logbook* records what has become of one plugin's events. A failed event is *outdated* if its
-  retry could undo something newer, and *superseded* if a newer event of its name has been handled.
-- A plugin is *blind* if its hooks succeed whatever becomes of their events, as when they only queue
-  posts.
-- A *step* is one uninterrupted run of plugin code: a plain hook, a callback, or a coroutine from
-  one `await` to the next. A *stall* is a step that blocks the reactor beyond `BLOCKING_MAX`.
+  `[from_file]`.
+- A *bundled* plugin comes with serfd, and declares its `Traits`. A *drop-in* is a file in
+  `drop_in_dir`. A *child* is a plugin's own process.
+- The *mailbox* queues one plugin's events under integer keys, and a *journal* stores it. An event's
+  *fate* says what has been done for it; it is *open* while its scripts outlast its hook.
+- The node *holds* a user event while it coalesces it, and then *emits* it to the plugins.
+- The *logbook* records what has become of the events. A failed one is *outdated* if its retry could
+  undo something newer, and *superseded* if a newer event of its name has been handled.
+- A *step* is one uninterrupted run of plugin code. A *stall* is a step beyond `BLOCKING_MAX`.
 
 pluggy marks the hooks (`hookimpl`), finds them in a plugin, checks them against `api/specs.py`,
 orders the plugins by `tryfirst` and `trylast`, and fires the hooks. One call of pluggy runs all
@@ -43,7 +35,7 @@ It is also why serfd refuses pluggy's wrappers: there is no common call to wrap.
 
 Once `loading/` has built a plugin, its `PluginRunner` starts and stops it, its `Deliveries` takes
 events from its `Mailbox` to `HookCaller`, and its `FailurePolicy` says which event is repeated and
-how long the plugin rests. Coroutines run on `GuestLoop`. For a child, calls cross a
+how long the plugin backs off. Coroutines run on `GuestLoop`. For a child, calls cross a
 `Bridge` to a supervised `Child`, and the mailbox stays in the daemon. A user's plugin may already
 use a name that a later release wants, so new built-in queries and HTTP paths yield to plugins.
 `loading/mistakes.py` finds the plugin's own line in an exception, and the fix for a common mistake.

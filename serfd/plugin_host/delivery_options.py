@@ -1,6 +1,6 @@
 """`DeliveryOptions`: applies the options that change how a plugin gets its events.
 
-This is the only way into `durable/`, `once/`, `resync/` and `triage/`, and it imports a folder only
+This is the only way into `durable/`, `once/`, `resync/` and `dead_letters/`, and it imports a folder only
 when it is needed. Without a `state_dir`, plugins get a plain `Mailbox`.
 """
 
@@ -24,11 +24,11 @@ from serfd.plugin_host.delivery.script_runs import left_runs
 from serfd.plugin_host.loading.building import LoadedPlugin
 
 if TYPE_CHECKING:
+    from serfd.plugin_host.dead_letters.command import DeliveriesCommand
     from serfd.plugin_host.durable.mailbox import DurableMailbox
     from serfd.plugin_host.journals import Journals
     from serfd.plugin_host.once.gate import Gate
     from serfd.plugin_host.resync.resync import Resync
-    from serfd.plugin_host.triage.command import DeliveriesCommand
 
 MISSED = "not run: it was sent while serfd was down, during a reboot or a long outage"
 PERHAPS_MISSED = "not repeated: serfd could not write to its disk whether it has run"
@@ -76,7 +76,7 @@ class DeliveryOptions:
 
     def command_for(self, runner: PluginRunner) -> "DeliveriesCommand":
         """Return what serves one request of `serfctl deliveries` for a plugin."""
-        from serfd.plugin_host.triage.command import DeliveriesCommand
+        from serfd.plugin_host.dead_letters.command import DeliveriesCommand
 
         return DeliveriesCommand(self._agent, runner)
 

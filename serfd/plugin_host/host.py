@@ -189,7 +189,11 @@ class PluginHost:
         found: list[Reminder] = []
         for runner in self._runners.values():
             book = runner.deliveries.logbook
-            if book.failed or book.lost or (runner.deliveries.queued and not book.is_blind):
+            if (
+                book.failed
+                or book.lost
+                or (runner.deliveries.queued and not book.is_fire_and_forget)
+            ):
                 found += self._options.command_for(runner).reminders()
         return found
 

@@ -15,6 +15,8 @@ from twisted.internet.defer import Deferred, gatherResults
 from serfd.agent.agent import Agent
 from serfd.agent.last_run import LastRun
 from serfd.agent.mailbox import Journal
+from serfd.plugin_host.dead_letters.failure_rows import FailureRows
+from serfd.plugin_host.dead_letters.old_failures import adopt_old_failures
 from serfd.plugin_host.delivery.keeping import keeping_of, stores_failures
 from serfd.plugin_host.delivery.logbook import Logbook
 from serfd.plugin_host.delivery.script_runs import exits_in
@@ -22,8 +24,6 @@ from serfd.plugin_host.durable.journal import SqliteJournal
 from serfd.plugin_host.durable.left_over import Restart, list_left_over, may_run
 from serfd.plugin_host.durable.mailbox import DurableMailbox
 from serfd.plugin_host.loading.building import LoadedPlugin
-from serfd.plugin_host.triage.failure_rows import FailureRows
-from serfd.plugin_host.triage.old_failures import adopt_old_failures
 
 log = logging.getLogger("serfd.hooks.host")
 

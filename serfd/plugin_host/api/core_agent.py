@@ -347,7 +347,7 @@ class CorePluginAgent(ClusterAgent):
         """Report an error though no hook raised an exception.
 
         It is counted and shown in `serfctl plugins` like an exception of a hook. It is not logged,
-        and does not make the plugin rest.
+        and causes no backoff.
         """
         caller = self._subscriptions.caller
         if caller is not None:

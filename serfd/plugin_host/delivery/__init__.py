@@ -7,8 +7,5 @@ a failure. `logbook.py` records what has become of the events, in the records of
 `outcome_notes.py`, which `outcome_lookup.py` reads. `script_link.py` serves the plugin `script`,
 which has queues of its own, and `webhook`. It starts the scripts, and keeps the records of
 `script_runs.py`, from which `unfinished.py` tells every view what is running or waiting.
-
-Terms:
-
-- An event is *set aside* when it is saved to a file for the plugin's author.
+`set_aside.py` saves failed events for the plugin's author.
 """

@@ -96,13 +96,13 @@ class Deliveries:
         self._hook_timeout = plugin.agent.hook_timeout
         self._state = parts.state
         self._timer = Timer(clock, self._work)
-        """Set while the next delivery is due, or waits for a rest."""
+        """Set while the next delivery is due, or waits for a backoff."""
         self.hold_up = HoldUp(plugin.name, clock)
-        self._interposed: Callable[[], None] | None = None
-        """The step that comes before the next event; see `interpose`."""
+        self._next_step: Callable[[], None] | None = None
+        """The step that comes before the next event; see `run_before_next_event`."""
         self._handling: Delivery | MemberEvent | Callable[[], None] | None = None
         """What the next event waits for: an event from the mailbox, one that a subclass has made
-        up, or an interposed step."""
+        up, or such a step."""
         self.ahead: deque[Delivery] = deque()
         """The events that were sent to the plugin's own process in advance, to be handled next."""
         self.open: dict[int, Delivery] = {}
@@ -156,7 +156,7 @@ class Deliveries:
         """Whether no event or step waits, and that is not because `give_up` has dropped them."""
         if self.awaits_scripts and self.open.keys() - self._left_open:
             return False
-        return not self.mailbox and self._interposed is None and not self.has_given_up
+        return not self.mailbox and self._next_step is None and not self.has_given_up
 
     @property
     def errors(self) -> list[str]:
@@ -247,8 +247,8 @@ class Deliveries:
 
     def has_no_handler(self, event: Logged) -> bool:
         """Return whether the plugin is sure to do nothing for an event."""
-        # An interposed step is a reload, after which the plugin may have other scripts.
-        is_reload_pending = self._interposed is not None or callable(self._handling)
+        # The step is a reload, after which the plugin may have other scripts.
+        is_reload_pending = self._next_step is not None or callable(self._handling)
         return not (is_reload_pending or "?" in self._filters or self.has_filter_for(event))
 
     def has_filter_for(self, event: Logged) -> bool:
@@ -322,9 +322,9 @@ class Deliveries:
         result = self._caller.begin(call, limit)
         return result if isinstance(result, Deferred) else succeed(result)
 
-    def interpose(self, step: Callable[[], None]) -> None:
+    def run_before_next_event(self, step: Callable[[], None]) -> None:
         """Call `step` before the next event, which then waits until `resume` is called."""
-        self._interposed = step
+        self._next_step = step
         if self._policy.postponed_until > self._clock.seconds():
             self._timer.cancel()  # the step does not wait for a postponed event
         self.schedule()
@@ -339,14 +339,14 @@ class Deliveries:
         """Set the timer for the next delivery, unless the plugin is busy or does not run."""
         if self._timer.is_set or self._handling is not None or self._state() not in DELIVERING:
             return
-        if self._interposed is not None:
+        if self._next_step is not None:
             self._timer.set(0.0)
         elif self.mailbox:
-            rest = 0.0
+            backoff = 0.0
             is_stopping = self._state() is PluginState.DRAINING
             if self._policy.has_failures:
-                rest = self._policy.rest(self._clock.seconds(), is_stopping=is_stopping)
-            self._timer.set(rest)
+                backoff = self._policy.backoff(self._clock.seconds(), is_stopping=is_stopping)
+            self._timer.set(backoff)
 
     def process_ended(self) -> None:
         """Call off the next delivery, which waits until the plugin's new process has started."""
@@ -371,7 +371,7 @@ class Deliveries:
         waits again if the plugin `repeats_cut_off`.
         """
         self.has_given_up = True
-        self._interposed = None
+        self._next_step = None
         self._timer.cancel()
         self._take_back()
         delivery = self.under_way
@@ -423,11 +423,11 @@ class Deliveries:
         return False
 
     def retry(self, event: Pending) -> None:
-        """Let a failed event wait again, behind all others, and end the rest after failed calls."""
+        """Let a failed event wait again, behind all others, and end the backoff after failed calls."""
         self.logbook.arrived(self.mailbox.next_key)
         failure = self.logbook.failure_of(event)
         self.mailbox.put_apart(event, failure.runs if failure else {})
-        self._policy.end_rests()
+        self._policy.end_backoff()
         self._timer.cancel()
         self.schedule()
 
@@ -468,11 +468,11 @@ class Deliveries:
     # Before a hook.
 
     def _work(self) -> None:
-        """Run the interposed step if there is one, and otherwise deliver the waiting events."""
-        step = self._interposed
+        """Run `_next_step` if there is one, and otherwise deliver the waiting events."""
+        step = self._next_step
         if step is not None:
             self._handling = step
-            self._interposed = None
+            self._next_step = None
             step()
         elif self.mailbox:
             self._deliver()

@@ -1,19 +1,19 @@
-"""`FailurePolicy`: says when a plugin is failing, how long it rests, and which event is repeated.
+"""`FailurePolicy`: says when a plugin is failing, how long it backs off, and which event is repeated.
 
 The plugin's runner and its `Deliveries` pass in outcomes and the time; this class has no clock,
 timer or plugin of its own.
 
 | what has failed | what follows |
 |---|---|
-| `start`, or the plugin's process | a new start after `REST` |
-| 3 events in a row | the plugin is failing, and each further event waits for `REST` |
-| 3 queries in a row | the plugin is failing, and gets no query during `REST` |
+| `start`, or the plugin's process | a new start after `BACKOFF` |
+| 3 events in a row | the plugin is failing, and each further event waits for `BACKOFF` |
+| 3 queries in a row | the plugin is failing, and gets no query during `BACKOFF` |
 | 3 calls of one hook in a row | that hook's error is listed, however well the others work |
-| an event | it is repeated after `REST`, at most `event_retries` times |
+| an event | it is repeated after `BACKOFF`, at most `event_retries` times |
 | an event, with `RetryLater` | it is repeated when the hook asks; that is no failure |
 | the process, during an event | it has failed; with `repeats_cut_off`, at the third crash |
 
-`REST` begins with 1 s, and doubles with each further failure, up to a minute.
+`BACKOFF` begins with 1 s, and doubles with each further failure, up to a minute.
 """
 
 import logging
@@ -27,7 +27,7 @@ CRASHES_MAX = 3
 """When a plugin's process has died this many times while handling one event, that event is set
 aside instead of being delivered again."""
 
-REST = Backoff(first=1.0, longest=60.0)
+BACKOFF = Backoff(first=1.0, longest=60.0)
 """The growing pauses, in seconds, before serfd calls a plugin that keeps failing again."""
 
 log = logging.getLogger("serfd.hooks.runner")
@@ -42,18 +42,18 @@ class FailureStreak:
         self.length = 0
 
     @property
-    def rest(self) -> float:
+    def backoff(self) -> float:
         """Seconds to pause before the plugin's next hook call; 0 until enough calls have failed."""
-        return REST.pause(self.length - self._failures_max + 1)
+        return BACKOFF.pause(self.length - self._failures_max + 1)
 
 
 class FailurePolicy:
-    """Judges the failures of one plugin. Times are the reactor's, and rests are in seconds."""
+    """Judges the failures of one plugin. Times are the reactor's, and backoff is in seconds."""
 
     def __init__(self, plugin: str, *, event_retries: int, hook_timeout: float) -> None:
         self._plugin = plugin
         self._event_retries = event_retries
-        self._forget_crashes_after = REST.longest + hook_timeout
+        self._forget_crashes_after = BACKOFF.longest + hook_timeout
         self._start_streak = FailureStreak(START_FAILURES_MAX)
         self._crash_streak = FailureStreak(START_FAILURES_MAX)
         self._event_streak = FailureStreak(FAILURES_MAX)
@@ -71,7 +71,7 @@ class FailurePolicy:
         self.queried_again_at = 0.0
         """The time until which the plugin gets no queries."""
         self.has_failures = False
-        """While this is false, `rest` is 0 and `event_succeeded` changes nothing. So the events of
+        """While this is false, `backoff` is 0 and `event_succeeded` changes nothing. So the events of
         a healthy plugin need neither call."""
 
     @property
@@ -88,13 +88,13 @@ class FailurePolicy:
     def outage(self, now: float) -> str:
         """Return why the plugin is down; an empty string unless its start or process has failed."""
         # The moments between the crashes of a crash loop do not end the outage.
-        if self._crash_streak.length > 1 and now - self._started_at < REST.longest:
+        if self._crash_streak.length > 1 and now - self._started_at < BACKOFF.longest:
             return "its process keeps ending"
         return self._why_down
 
-    def rest(self, now: float, *, is_stopping: bool) -> float:
+    def backoff(self, now: float, *, is_stopping: bool) -> float:
         """Return how long the next event waits. A stopping plugin waits only for a repeat."""
-        return max(0.0 if is_stopping else self._event_streak.rest, self.postponed_until - now)
+        return max(0.0 if is_stopping else self._event_streak.backoff, self.postponed_until - now)
 
     # Starts.
 
@@ -105,18 +105,18 @@ class FailurePolicy:
         self._count(self._start_streak, DONE)
 
     def start_failed(self) -> float:
-        """Note that the hook `start` has failed; return the rest before the next attempt."""
+        """Note that the hook `start` has failed; return the backoff before the next attempt."""
         self._why_down = "it cannot be started"
         self._start_streak.length += 1
-        return self._start_streak.rest
+        return self._start_streak.backoff
 
     def crashed(self, now: float) -> float:
-        """Note that a running plugin's process has ended; return the rest before a new one."""
+        """Note that a running plugin's process has ended; return the backoff before a new one."""
         if now - self._started_at > self._forget_crashes_after:
             self._crash_streak.length = 0
         self._why_down = "its process has ended"
         self._crash_streak.length += 1
-        return self._crash_streak.rest
+        return self._crash_streak.backoff
 
     # Queries and events.
 
@@ -125,17 +125,17 @@ class FailurePolicy:
         if result.outcome is not Outcome.TIMED_OUT:
             self._count_hook(hook, result, error)
             self._count(self._query_streak, result)
-            self.queried_again_at = now + self._query_streak.rest
+            self.queried_again_at = now + self._query_streak.backoff
 
     def event_succeeded(self, hook: str) -> None:
-        """Note that the plugin has handled an event from its mailbox, which ends its rests."""
+        """Note that the plugin has handled an event from its mailbox, which ends its backoff."""
         self._crashes_of_oldest = self._retries_of_oldest = 0
         self._count(self._event_streak, DONE)
         self._count_hook(hook, DONE, "")
         self.has_failures = bool(self._hook_failures)
 
-    def end_rests(self) -> None:
-        """Let events come without a rest again, although the hooks have not been seen to work."""
+    def end_backoff(self) -> None:
+        """Let events come without backoff again, although the hooks have not been seen to work."""
         # This is for a failed event that is queued again, and for a waiting event that is removed
         # or, with the option `once`, turns out not to need a call on this member.
         self._event_streak.length = 0
@@ -154,12 +154,12 @@ class FailurePolicy:
             self._crashes_of_oldest += 1
             if self._crashes_of_oldest < CRASHES_MAX:
                 return True
-        # A crash counts towards the rests between events only when its event is given up.
+        # A crash counts towards the backoff between events only when its event is given up.
         # `event_retries` does not apply to crashes, which have had their own repeats.
         self._count(self._event_streak, result)
         if not is_repeated_crash and self._retries_of_oldest < self._event_retries:
             self._retries_of_oldest += 1
-            self.postponed_until = now + REST.pause(self._retries_of_oldest)
+            self.postponed_until = now + BACKOFF.pause(self._retries_of_oldest)
             return True
         self._crashes_of_oldest = self._retries_of_oldest = 0
         return False
@@ -168,14 +168,14 @@ class FailurePolicy:
         """Note that the oldest event is gone, so the next begins at once, with all its retries."""
         self._crashes_of_oldest = self._retries_of_oldest = 0
         self.postponed_until = 0.0
-        self.end_rests()
+        self.end_backoff()
 
     def forgo_retries(self) -> None:
         """Do not deliver the event under way again when its hook fails."""
         self._retries_of_oldest = self._event_retries
 
     def made_up_event_ended(self, hook: str, result: HookResult, error: str) -> None:
-        """Note the result of an event from outside the mailbox, which causes no rest."""
+        """Note the result of an event from outside the mailbox, which causes no backoff."""
         # With `resync_members`, serfd makes up such events for changes that the plugin has missed.
         self.has_failures = True
         self._count_hook(hook, result, error)
@@ -183,7 +183,7 @@ class FailurePolicy:
             self._count(self._event_streak, result)
 
     def hook_failed(self, hook: str) -> None:
-        """Note that an event has failed after its hook has returned, which causes no rest."""
+        """Note that an event has failed after its hook has returned, which causes no backoff."""
         self._last_failed_hook = hook
 
     def event_lost(self, note: str) -> None:
@@ -201,17 +201,17 @@ class FailurePolicy:
                 self._last_failed_hook = hook
 
     def _count(self, streak: FailureStreak, result: HookResult) -> None:
-        """Count a failure in `streak`, or reset it on success; log rests and the recovery."""
+        """Count a failure in `streak`, or reset it on success; log the backoff and the recovery."""
         if result.outcome is not Outcome.DONE:
             streak.length += 1
-            if streak.rest:
+            if streak.backoff:
                 log.warning(
                     "plugin %s: %d calls in a row failed; pausing for %g s",
                     self._plugin,
                     streak.length,
-                    streak.rest,
+                    streak.backoff,
                 )
         elif streak.length:
-            if streak.rest:
+            if streak.backoff:
                 log.info("plugin %s: works again", self._plugin)
             streak.length = 0

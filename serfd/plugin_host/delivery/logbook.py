@@ -28,8 +28,8 @@ from serfd.plugin_host.delivery.logbook_entries import (
     Failure,
     Logged,
     MailboxArrival,
-    Occasion,
     SilentExit,
+    UnqueuedEvent,
     arrival_time,
 )
 from serfd.plugin_host.delivery.outcome_notes import OutcomeNotes
@@ -53,7 +53,7 @@ class Logbook:
     def __init__(self, date: Callable[[], float], seconds: Callable[[], float]) -> None:
         """`seconds` is the monotonic clock of `outcomes`."""
         self._date = date
-        self.is_blind = False
+        self.is_fire_and_forget = False
         """Whether the plugin's hooks succeed whatever becomes of their events, as when they only
         queue posts. Then failures are still listed, but `ended` gets no entries."""
         self.failed: dict[Hashable, FailedEvent] = {}
@@ -187,7 +187,7 @@ class Logbook:
             self.outcomes.note(event, OutcomeState(ending))
         if self._supersedable_names and ending == "handled":
             self._supersede(event)
-        if self.is_blind:
+        if self.is_fire_and_forget:
             self._passed_on(event, is_handled=ending == "handled")
             return
         calls = NO_FAILED_CALLS
@@ -201,7 +201,7 @@ class Logbook:
     def had_no_handler(self, event: Logged, key: int) -> None:
         """Note that the plugin has done nothing for an event, which so makes up for no failure."""
         calls = self._failed_calls_by_key.pop(key, NO_FAILED_CALLS)
-        if self.is_blind:
+        if self.is_fire_and_forget:
             self._passed_on(event, is_handled=True)
         elif not self.failure_of(event):
             self._list_ended(event, "handled", calls)
@@ -244,10 +244,10 @@ class Logbook:
     def may_change(self, event: Logged) -> bool:
         """Return whether an operator may retry or skip a failed event.
 
-        A blind plugin repeats its own failures, so only the events that it has not finished count.
+        A fire-and-forget plugin repeats its own failures, so only the events that it has not finished count.
         """
         failure = self.failure_of(event)
-        return failure is not None and (not self.is_blind or failure.cause != "failed")
+        return failure is not None and (not self.is_fire_and_forget or failure.cause != "failed")
 
     def add(self, event: Logged, failure: Failure) -> None:
         """List a failed event. One that is listed already keeps its place."""
@@ -292,7 +292,7 @@ class Logbook:
         return Failure(text, self._date(), attempts, cut(escape_line(error), ERROR_MAX), outdated)
 
     def _passed_on(self, event: Logged, *, is_handled: bool) -> None:
-        """For a blind plugin, end the entries of the events that it had not finished."""
+        """For a fire-and-forget plugin, end the entries of the events that it had not finished."""
         if not self.failed:
             return
         if self.may_change(event):
@@ -351,7 +351,7 @@ class Logbook:
             return True
         # After a restart, a replay may bring an older event that another member handled long ago.
         is_later = is_newer(handled, than=failed) or self.handled_at(handled) > failure.time
-        return is_later and not self.is_blind
+        return is_later and not self.is_fire_and_forget
 
     def _unlist(self, event: Logged) -> None:
         if self.failed.pop(identity_of(event), None):
@@ -387,7 +387,7 @@ def identity_of(event: Logged) -> Hashable:
             return event.name, *states
         case ServiceEvent():
             return tuple((change.time, change.instance.key) for change in event.changes)
-        case Lost() | Occasion():
+        case Lost() | UnqueuedEvent():
             return event
 
 

@@ -14,19 +14,20 @@ from serfd.agent.fate import RunRecord
 from serfd.agent.mailbox import Pending
 
 
-class Occasion(msgspec.Struct, frozen=True):
-    """The reason for a script's run or a webhook's post that is in no mailbox, such as a query.
-
-    `id_of` hashes the names of this class and its fields, so renaming one changes stored ids.
-    """
+class UnqueuedEvent(msgspec.Struct, frozen=True):
+    """The reason for a script's run or a webhook's post that is in no mailbox, such as a query."""
 
     event: str
     name: str
     time: float
 
+    def __repr__(self) -> str:
+        """`id_of` hashes this text, so a change of it would change the ids of stored failures."""
+        return f"Occasion(event={self.event!r}, name={self.name!r}, time={self.time!r})"
 
-Logged: TypeAlias = Pending | Occasion
-"""What a logbook lists: an event from the mailbox, or an `Occasion`."""
+
+Logged: TypeAlias = Pending | UnqueuedEvent
+"""What a logbook lists: an event from the mailbox, or an `UnqueuedEvent`."""
 Ending: TypeAlias = Literal["handled", "skipped", "replaced"]
 
 

@@ -20,10 +20,10 @@ from serfd.agent.plugin_stats import PluginStats
 from serfd.base.metrics import Metrics
 from serfd.config.durations import Seconds
 from serfd.plugin_host.delivery.deliveries import Deliveries, DeliveryParts
-from serfd.plugin_host.delivery.failure_policy import REST, FailurePolicy
+from serfd.plugin_host.delivery.failure_policy import BACKOFF, FailurePolicy
 from serfd.plugin_host.delivery.logbook import Logbook
 from serfd.plugin_host.delivery.plugin_state import NEXT, RUNNING, SHOWN, PluginState
-from serfd.plugin_host.delivery.script_link import ScriptLink, is_blind
+from serfd.plugin_host.delivery.script_link import ScriptLink, is_fire_and_forget
 from serfd.plugin_host.hook_caller import HookCaller, Runtime
 from serfd.plugin_host.hook_calls import START, STOP, HookCall, HookResult, Outcome, Tally
 from serfd.plugin_host.loading.building import LoadedPlugin
@@ -88,7 +88,7 @@ class PluginRunner:
         # The plugins `script` and `webhook` can queue their work and return. Through this link they
         # report how much of it waits or has failed.
         self._scripts: ScriptLink = ScriptLink(self.deliveries, parts)
-        logbook.is_blind = is_blind(plugin)
+        logbook.is_fire_and_forget = is_fire_and_forget(plugin)
 
     def _make_caller(self, runtime: Runtime) -> "HookCaller | ChildCaller":
         if self.plugin.child is None:
@@ -162,7 +162,7 @@ class PluginRunner:
     def ask(self, call: HookCall, limit: float) -> Deferred[bytes | None]:
         """Pass a query to the plugin immediately, and return its answer within `limit` seconds.
 
-        The answer is None if the plugin has none, does not run, or rests after failures.
+        The answer is None if the plugin has none, does not run, or backs off after failures.
         """
         if self.state not in RUNNING or self.clock.seconds() < self._policy.queried_again_at:
             return succeed(None)
@@ -229,7 +229,7 @@ class PluginRunner:
         that if the start fails.
         """
         self.plugin = plugin
-        self.deliveries.interpose(self._reload)
+        self.deliveries.run_before_next_event(self._reload)
         return succeed(None) if self.state is PluginState.START_FAILED else self._settings_taken
 
     def drain(self, limit: float) -> Deferred[None]:
@@ -306,7 +306,7 @@ class PluginRunner:
             self.deliveries.schedule()
         else:
             # Release what the failed start has left, within the shortest pause before the next one.
-            _ = self._caller.release(REST.first, for_good=False)
+            _ = self._caller.release(BACKOFF.first, for_good=False)
             self._start_later(self._policy.start_failed(), "start failed, next attempt")
 
     def _note_loss(self) -> None:
@@ -330,12 +330,12 @@ class PluginRunner:
             self.deliveries.process_ended()
             self._start_later(self._policy.crashed(self.clock.seconds()), "starting a new process")
 
-    def _start_later(self, rest: float, what: str) -> None:
+    def _start_later(self, backoff: float, what: str) -> None:
         # This state also follows a crash: it means that the plugin waits for another start.
         self._enter(PluginState.START_FAILED)
         self._admit_absence()
-        log.error("plugin %s: %s in %g s", self.plugin.name, what, rest)
-        self._restart.set(rest)
+        log.error("plugin %s: %s in %g s", self.plugin.name, what, backoff)
+        self._restart.set(backoff)
         self._pop_settings_taken().callback(None)
 
     def _pop_settings_taken(self) -> Deferred[None]:

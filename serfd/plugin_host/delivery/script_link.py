@@ -21,7 +21,7 @@ from serfd.config.redaction import redacted
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
 from serfd.plugin_host.delivery.deliveries import Deliveries, DeliveryParts
 from serfd.plugin_host.delivery.logbook import id_of
-from serfd.plugin_host.delivery.logbook_entries import Logged, Occasion, SilentExit
+from serfd.plugin_host.delivery.logbook_entries import Logged, SilentExit, UnqueuedEvent
 from serfd.plugin_host.delivery.script_runs import (
     PID_FILES,
     Attempt,
@@ -34,7 +34,7 @@ from serfd.plugin_host.loading.building import LoadedPlugin
 from serfd.system.subprocesses.process import ProcessResult
 
 
-def is_blind(plugin: LoadedPlugin) -> bool:
+def is_fire_and_forget(plugin: LoadedPlugin) -> bool:
     """Return whether a plugin's hooks succeed whatever becomes of their events."""
     return plugin.is_bundled and not plugin.options.once and plugin.options.plugin != "script"
 
@@ -168,7 +168,7 @@ class ScriptLink:
         book = self._deliveries.logbook
         agent = self._plugin.agent
         now = agent.wall_clock()
-        what: Logged = Occasion(kind, cut(event), now) if isinstance(event, str) else event
+        what: Logged = UnqueuedEvent(kind, cut(event), now) if isinstance(event, str) else event
         if delivery := self._delivery(key):  # the script may get only some of the event's members
             what = delivery.pending
         event_id = id_of(what)
@@ -260,7 +260,7 @@ class ScriptLink:
         error = redacted(error)
         self.count_runs(added=0, dropped=int(is_lost))
         now = self._plugin.agent.wall_clock()
-        what = Occasion(kind, cut(event), now) if isinstance(event, str) else event
+        what = UnqueuedEvent(kind, cut(event), now) if isinstance(event, str) else event
         if is_silent:
             book.silent_exits.append(SilentExit(what, now, error))
         elif isinstance(event, str):
@@ -283,7 +283,7 @@ class ScriptLink:
         self._deliveries.reports_outcomes = True
         book = self._deliveries.logbook
         # An event that was given up stays failed, even if a script that outlasts its hook succeeds.
-        is_listed = state == "handled" and not book.is_blind and book.failure_of(event)
+        is_listed = state == "handled" and not book.is_fire_and_forget and book.failure_of(event)
         if not is_listed or event in self._deliveries.queued.values():
             book.outcomes.note(event, OutcomeState(state), redacted(detail))
 

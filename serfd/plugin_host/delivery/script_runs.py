@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from serfd.agent.mailbox import Delivery, Pending
-from serfd.plugin_host.delivery.logbook_entries import Logged, Occasion
+from serfd.plugin_host.delivery.logbook_entries import Logged, UnqueuedEvent
 from serfd.system.subprocesses.pid_file import PidFiles, Program
 
 PID_FILES = {"user": "script.pid", "members": "members.pid"}
@@ -72,7 +72,7 @@ def left_runs(
             began = now - program.age
             # The mailbox still has the script's event, unless that was skipped or is not stored.
             events = (event for event in stored if id_of(event) == purpose)
-            event = next(events, Occasion("before-restart", "", began))
+            event = next(events, UnqueuedEvent("before-restart", "", began))
             yield ScriptRun(event, "", began, partial(_pid_of, program), lane, purpose)
 
 

@@ -26,8 +26,8 @@ Terms:
 | `passed_on.py` | finds out what becomes of the events that have failed here |
 | `catch_up.py` | asks what has become of the failed events while this member was away |
 | `outcomes.py` | tells `serfctl deliveries` how events have ended, and spreads its skips |
-| `outlook.py` | what this node sees of the members, and whether it may believe that |
-| `roll_call.py` | reports the members that stay away after a power cut |
+| `member_view.py` | what this node sees of the members, and whether it may believe that |
+| `absent_members.py` | reports the members that stay away after a power cut |
 | `left_script.py` | speaks for a script that has outlived its hook |
 | `receipts_file.py` | keeps the receipts of user events across a restart |
 
@@ -40,6 +40,6 @@ These decide, and have no I/O:
 | `replacements.py` | which user events a newer one has replaced |
 | `peers.py` | whom to wait for, and to whom events can be left |
 | `standing.py` | what follows from the failures of this member's hook |
-| `sightings.py` | splits events into items, and remembers when each was true |
+| `change_history.py` | splits events into items, and remembers when each was true |
 | `messages.py` | the questions, answers and hashes, which are wire format |
 """

@@ -99,7 +99,7 @@ class OnceDeliveries(Deliveries):
             if event.kind is MemberEventKind.JOIN:
                 # Members that join may have receipts for events that have failed here: ask them.
                 self._gate.catch_up.met(member.name for member in event.members)
-            news = self._gate.outlook.news_in(event)
+            news = self._gate.view.news_in(event)
             # A webhook's member events pass the gate by, because it shares them out itself.
             if self._keeping.posted is None:
                 event = news
@@ -137,7 +137,7 @@ class OnceDeliveries(Deliveries):
     def hurry(self, *, is_due: bool) -> None:
         """Attempt the oldest event sooner, because another member may be waiting for it.
 
-        This ends a rest, but neither the pause before a failed event is repeated nor one that the
+        This ends a backoff, but neither the pause before a failed event is repeated nor one that the
         hook has asked for. The pause after `LATER` ends only if the gate says that the event
         `is_due`; otherwise this member would race one that is ahead of it. With `is_due`, a poll
         that is under way may get outdated answers, so `_handled` lets no pause follow it.
@@ -244,7 +244,7 @@ class OnceDeliveries(Deliveries):
             # others stop waiting for this member's events.
             self._gate.standing.postponed(self._clock.seconds())
         if result is Gate.NO_NEED:  # which does not show that this member's hook works again
-            self._policy.end_rests()
+            self._policy.end_backoff()
         super()._handled(result)
         # `hurry` was called during the poll, so cancel the pause that `LATER` has just set.
         if result is Gate.LATER and self._was_hurried:
@@ -328,7 +328,7 @@ class OnceDeliveries(Deliveries):
     def list_missed(self, events: Sequence[UserEvent], why: str) -> int:
         """Also ask whether another member has handled them."""
         count = super().list_missed(events, why)
-        self._gate.catch_up.met(self._gate.outlook.others())
+        self._gate.catch_up.met(self._gate.view.others())
         return count
 
     def _drop_waiting(self) -> None:

@@ -31,9 +31,12 @@ from serfd.events import MemberEvent, MemberEventKind, Trust, UserEvent
 from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
 from serfd.plugin_host.delivery.logbook import Logbook
 from serfd.plugin_host.hook_calls import HookResult, Outcome, call_for
+from serfd.plugin_host.once.absent_members import AbsentMembers
 from serfd.plugin_host.once.catch_up import CatchUp
+from serfd.plugin_host.once.change_history import Item, digest_of
 from serfd.plugin_host.once.ledger import PAUSE, Ledger, Poll, Position
 from serfd.plugin_host.once.left_script import LeftScript
+from serfd.plugin_host.once.member_view import MemberView, part_of
 from serfd.plugin_host.once.messages import (
     CALLER_MAX,
     GOES_LAST,
@@ -45,12 +48,9 @@ from serfd.plugin_host.once.messages import (
     Refusal,
 )
 from serfd.plugin_host.once.outcomes import SharedOutcomes
-from serfd.plugin_host.once.outlook import Outlook, part_of
 from serfd.plugin_host.once.passed_on import PassedOn
 from serfd.plugin_host.once.poller import Poller
 from serfd.plugin_host.once.receipts_file import ReceiptsFile
-from serfd.plugin_host.once.roll_call import RollCall
-from serfd.plugin_host.once.sightings import Item, digest_of
 from serfd.plugin_host.once.standing import CallerStanding
 from serfd.protocol.wire.gomsgpack import as_bytes
 
@@ -115,8 +115,8 @@ class Gate:
         self._ledger = ledger = Ledger(agent.name, self._now())
         self.standing = CallerStanding()
         """How this member's hook has fared lately, and so whether it lets the others go first."""
-        self.outlook = Outlook(agent, ledger.sightings, has_started)
-        self.outlook.start(filter(self.covers, mailbox))
+        self.view = MemberView(agent, ledger.history, has_started)
+        self.view.start(filter(self.covers, mailbox))
         # A stored event that the last daemon was still coalescing may yet be replaced by a newer
         # one of its name.
         stored = (event for event in mailbox if isinstance(event, UserEvent))
@@ -124,9 +124,7 @@ class Gate:
         self._receipts_file = ReceiptsFile(agent, plugin, state_dir, ledger)
         self._left_script = LeftScript(agent, logbook)
         topic = Topic(f"/once {plugin}", OnceQuestion, OnceAnswer)
-        self._poller = Poller(
-            agent, topic, ledger, self.outlook, lambda: self._instance.is_stopping
-        )
+        self._poller = Poller(agent, topic, ledger, self.view, lambda: self._instance.is_stopping)
         self._passed_on = PassedOn(self._poller, agent.reactor)
         self.outcomes = SharedOutcomes(
             agent,
@@ -138,12 +136,12 @@ class Gate:
             skipped=lambda: self._instance.drop_skipped(),
         )
         self.catch_up = CatchUp(agent, logbook, ledger, self._poller, learned=self._caught_up)
-        self.catch_up.met(self.outlook.others())
-        self._roll_call = RollCall(agent, self._poller, lambda event: self._instance.put(event))
+        self.catch_up.met(self.view.others())
+        self._absent = AbsentMembers(agent, self._poller, lambda event: self._instance.put(event))
         # After a power cut of all, nobody has seen the absent members fail. A gate that a later
         # reload creates does not look for them.
         if self._receipts_file.has_ended_abruptly and not has_started():
-            self._roll_call.begin()
+            self._absent.begin()
         self._under_way: list[Shared] = []
         """The event that has left the mailbox for an attempt; briefly two during a reload."""
         self._refusals: BoundedMap[bytes, Refusal] = BoundedMap(MAILBOX_SIZE)
@@ -176,7 +174,7 @@ class Gate:
         self._passed_on.clear()
         self.catch_up.stop()
         # If absent members were still to be reported, the file makes the next daemon do that.
-        return self._receipts_file.stop(is_complete=not self._roll_call.cancel())
+        return self._receipts_file.stop(is_complete=not self._absent.cancel())
 
     def close(self) -> None:
         """Stop answering too, because the plugin is gone or has lost the option."""
@@ -194,7 +192,7 @@ class Gate:
     @property
     def has_heirs(self) -> bool:
         """Whether another member will probably handle the events that wait here."""
-        return bool(self._ledger.peers.heirs(self.outlook.others()))
+        return bool(self._ledger.peers.heirs(self.view.others()))
 
     @property
     def is_early(self) -> bool:
@@ -256,7 +254,7 @@ class Gate:
 
     @property
     def _has_peers(self) -> bool:
-        return not self.outlook.others().isdisjoint(self._ledger.peers.known)
+        return not self.view.others().isdisjoint(self._ledger.peers.known)
 
     @property
     def _goes_last(self) -> bool:
@@ -295,7 +293,7 @@ class Gate:
                 return self._later(_reason_of(check))
         poll = self._ledger.begin(Purpose.CLAIM, event, self._now())
         try:
-            if poll.open_items and self.outlook.is_in_doubt(poll, self._instance.claims):
+            if poll.open_items and self.view.is_in_doubt(poll, self._instance.claims):
                 return self._later("the other members, which may be out of reach")
             if poll.open_items and may_act.may_be_cut_off(trust):
                 # A returning network brings missed events a moment before it revives the members.
@@ -416,7 +414,7 @@ class Gate:
         if 0 < question.failures < GOES_LAST:
             for asked in question.items:
                 self.standing.failed_elsewhere(asked.digest, as_bytes(asker)[:CALLER_MAX])
-        ledger.sightings.awake_since = min(now, self._agent.outages.awake_since())
+        ledger.history.awake_since = min(now, self._agent.outages.awake_since())
         own = Position(
             waiting=self._waiting,
             can_run=instance.can_run,

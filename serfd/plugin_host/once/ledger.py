@@ -20,6 +20,7 @@ from msgspec import Struct, structs
 from serfd.base.bounded import BoundedMap
 from serfd.events import Member, MemberEvent, MemberEventKind, UserEvent
 from serfd.plugin_host.once import turns
+from serfd.plugin_host.once.change_history import ChangeHistory, Item, digest_of, user_item
 from serfd.plugin_host.once.messages import (
     CALLER_MAX,
     NO_CALL,
@@ -35,7 +36,6 @@ from serfd.plugin_host.once.messages import (
 )
 from serfd.plugin_host.once.peers import Peers
 from serfd.plugin_host.once.replacements import Replacements
-from serfd.plugin_host.once.sightings import Item, Sightings, digest_of, user_item
 from serfd.protocol.wire.gomsgpack import as_bytes
 
 # A user event's subject is its digest, and only user events have an `ltime`.
@@ -131,7 +131,7 @@ class Ledger:
     def __init__(self, own_name: str, now: float) -> None:
         self._started_at = now
         self._own_name = own_name
-        self.sightings = Sightings(own_name)
+        self.history = ChangeHistory(own_name)
         self._receipts: BoundedMap[bytes, list[Item]] = BoundedMap(SUBJECTS_MAX)
         """By subject, in the order of their calls."""
         self._first_to_ask: BoundedMap[bytes, str] = BoundedMap(SUBJECTS_MAX)
@@ -148,7 +148,7 @@ class Ledger:
 
     def begin(self, purpose: Purpose, event: MemberEvent | UserEvent, now: float) -> Poll:
         """Return a new poll about an event."""
-        items = self.sightings.items_of(event, now)
+        items = self.history.items_of(event, now)
         # A user event is unique, even if it comes from both a durable mailbox and the network.
         if isinstance(event, UserEvent):
             items[0].is_replaceable = self.replacements.is_replaceable(items[0])
@@ -280,16 +280,16 @@ class Ledger:
 
         Returns None if the event with that state is still open, and so follows in any case.
         """
-        current = self.sightings.latest.get(late.subject)
+        current = self.history.latest.get(late.subject)
         if current is None or current.call is None or current.digest == late.digest:
             return None
         # n1's slow call reports n3 as failed after n2 has reported its return. The last word is now
         # wrong, so the join must be delivered again.
         assert current.kind is not None
         assert current.member is not None
-        # A copy, because `Sightings` tells changes apart by the identity of their `Member`.
+        # A copy, because `ChangeHistory` tells changes apart by the identity of their `Member`.
         member = structs.replace(current.member)
-        self.sightings.add(current.kind, member, now)
+        self.history.add(current.kind, member, now)
         return MemberEvent.merged(current.kind, [member], {member.name: late.member or member})
 
     # Answering.
@@ -312,7 +312,7 @@ class Ledger:
                 caller=b"",
                 last_call=self._last_call(asked.subject),
                 is_busy=asked.digest in to_try or self._is_busy(asked),
-                alive_for=self.sightings.alive_for(asked.subject, now),
+                alive_for=self.history.alive_for(asked.subject, now),
                 declines=own.is_stopping or not own.can_run,
             )
             # The item's own receipt, or else that of a newer event which may replace it.
@@ -328,7 +328,7 @@ class Ledger:
             elif question.purpose is Purpose.CLAIM:
                 self._judge_claim(_Rank(question.failures, asker), asked, entry, own, now)
             entries.append(entry)
-        return OnceAnswer(entries, member_for=max(0.0, now - self.sightings.met_at))
+        return OnceAnswer(entries, member_for=max(0.0, now - self.history.met_at))
 
     def is_unclaimed(self, digest: bytes) -> bool:
         """Return whether no other member is known to be at an item, so that this one must act."""
@@ -351,7 +351,7 @@ class Ledger:
 
     def items_in(self, events: Iterable[MemberEvent | UserEvent], now: float) -> Iterable[Item]:
         """Return the items of events from the mailbox, one after the other."""
-        return (item for event in events for item in self.sightings.items_of(event, now))
+        return (item for event in events for item in self.history.items_of(event, now))
 
     def told(
         self, caller: str, done: ItemQuestion, waiting: Iterable[Item], now: float
@@ -370,7 +370,7 @@ class Ledger:
         open_items = (item for item in items if item.call is None)
         # This node's oldest open item about the subject, and the subject's present state.
         own = next((item for item in open_items if item.subject == done.subject), None)
-        current = self.sightings.latest.get(done.subject)
+        current = self.history.latest.get(done.subject)
         if is_user_event:  # it may not have arrived here yet
             told = Item(done.subject, done.digest, ltime=done.ltime, name=done.name)
             self._settle(own or told, number, name)
@@ -527,7 +527,7 @@ class Ledger:
         # n1 is cut off, sees n3 fail, and then sees it return. n2 answers that it has seen n3 alive
         # since before that failure, so n1 drops both events.
         failure = item.doubtful_failure_before or item
-        current = self.sightings.latest.get(item.subject)
+        current = self.history.latest.get(item.subject)
         is_back = current is not None and current.kind is MemberEventKind.JOIN
         # If a hook has been told of the failure, the return needs its call too.
         is_unreported = failure.may_be_false_failure and not failure.call
@@ -537,7 +537,7 @@ class Ledger:
         """Whether a member seems to join only because the cluster has found this new node."""
         # n4 starts, and then sees n1 for the first time. If n1 had joined before n4 started, that
         # is no news to the cluster.
-        is_met = item.kind is MemberEventKind.JOIN and item.is_first_sighting
+        is_met = item.kind is MemberEventKind.JOIN and item.is_first_seen
         return is_met and joined_at < self._started_at <= item.seen_at
 
     def _last_call(self, subject: bytes) -> int:

@@ -15,11 +15,11 @@ from serfd.events import MemberEvent, MemberEventKind, UserEvent
 from serfd.plugin_host.delivery.logbook import SUPERSEDED, Logbook, id_of, is_newer
 from serfd.plugin_host.delivery.logbook_entries import Ending, Logged
 from serfd.plugin_host.hook_calls import names_text
+from serfd.plugin_host.once.change_history import digest_of
 from serfd.plugin_host.once.ledger import Ledger
 from serfd.plugin_host.once.messages import CALLER_MAX, SKIPPED, OnceAnswer, OnceQuestion
 from serfd.plugin_host.once.poller import Poller
 from serfd.plugin_host.once.receipts_file import ReceiptsFile
-from serfd.plugin_host.once.sightings import digest_of
 from serfd.protocol.wire.gomsgpack import as_bytes
 
 
@@ -60,7 +60,7 @@ class SharedOutcomes:
     def of(self, event: Logged) -> tuple[Ending, str] | None:
         """Return how an event has ended, and on which member; None without all its receipts."""
         if isinstance(event, MemberEvent) and event.kind is not MemberEventKind.REAP:
-            items = self._ledger.sightings.items_of(event, self._agent.reactor.seconds())
+            items = self._ledger.history.items_of(event, self._agent.reactor.seconds())
             names = b", ".join(dict.fromkeys(item.caller for item in items if item.caller))
             is_open = any(item.call is None for item in items)
             return None if is_open else ("handled", names.decode(errors="replace"))

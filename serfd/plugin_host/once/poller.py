@@ -17,11 +17,11 @@ from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer, Topic
 from serfd.base.bounded import BoundedMap
 from serfd.events import MemberEvent, UserEvent
+from serfd.plugin_host.once.change_history import Item, user_item
 from serfd.plugin_host.once.ledger import PAUSE, Ledger, Poll
+from serfd.plugin_host.once.member_view import MemberView
 from serfd.plugin_host.once.messages import GOES_LAST, ITEMS_MAX, OnceAnswer, OnceQuestion, Purpose
-from serfd.plugin_host.once.outlook import Outlook
 from serfd.plugin_host.once.peers import Lack
-from serfd.plugin_host.once.sightings import Item, user_item
 from serfd.protocol.serf.recent_ring import RING_SIZE
 
 WAVE_MAX = 64
@@ -47,13 +47,13 @@ class Poller:
         agent: Agent,
         topic: Topic[OnceQuestion, OnceAnswer],
         ledger: Ledger,
-        outlook: Outlook,
+        view: MemberView,
         is_stopping: Callable[[], bool],
     ) -> None:
         self._agent = agent
         self._topic = topic
         self._ledger = ledger
-        self._outlook = outlook
+        self._view = view
         self._is_stopping = is_stopping
         self._from_state_exchange: deque[UserEvent] = deque(maxlen=RING_SIZE)
         """These events may come from across a partition."""
@@ -96,13 +96,13 @@ class Poller:
             if event not in self._covered:
                 self._covered = {other for other in waiting() if isinstance(other, UserEvent)}
                 self._out_of_reach.clear()
-            failed = [name for name in self._outlook.not_left() if name not in living][:WAVE_MAX]
+            failed = [name for name in self._view.not_left() if name not in living][:WAVE_MAX]
             unasked = [name for name in failed if name not in self._out_of_reach]
             await self._ask_together(poll, unasked)
             self._ledger.review(poll)
         # A member that has joined or returned during the poll may be in a call.
         while poll.open_items and not poll.must_wait:
-            arrivals = self._outlook.others().difference(poll.asked, spared)
+            arrivals = self._view.others().difference(poll.asked, spared)
             if not arrivals:
                 break
             await self._ask_until_decided(poll, sorted(arrivals))
@@ -116,7 +116,7 @@ class Poller:
     async def check_briefly(self, event: MemberEvent) -> Poll:
         """Do as `check` does, but ask only a few members."""
         poll = self._ledger.begin(Purpose.CHECK, event, self._agent.reactor.seconds())
-        await self._ask_together(poll, sorted(self._outlook.others())[:TOLD_MAX])
+        await self._ask_together(poll, sorted(self._view.others())[:TOLD_MAX])
         return poll
 
     async def fetch_receipts(self, events: Iterable[UserEvent]) -> None:
@@ -146,7 +146,7 @@ class Poller:
                     if entry.is_superseded:
                         found.superseded.add(event_of[item])
 
-        for wave in _in_waves(members & self._outlook.others()):
+        for wave in _in_waves(members & self._view.others()):
             await gatherResults([Deferred.fromCoroutine(ask(member)) for member in wave])
         return found
 
@@ -169,7 +169,7 @@ class Poller:
     async def tell_all(self, items: list[Item]) -> set[str]:
         """Give receipts to all living members; return the silent members, and the failed ones."""
         poll = Poll(Purpose.DONE, items)
-        reached = self._outlook.others()
+        reached = self._view.others()
         lacking: set[str] = set()
         for part in _in_parts(items):
             for wave in _in_waves(reached - lacking):
@@ -179,17 +179,17 @@ class Poller:
                         reached.remove(member)
                     elif isinstance(answer, NoAnswer):
                         lacking.add(member)
-        return set(self._outlook.not_left()) - reached if items else set()
+        return set(self._view.not_left()) - reached if items else set()
 
     async def _ask_living(self, poll: Poll) -> tuple[set[str], list[str]]:
         """Ask until no item is open, there is a reason to wait, or all members have answered.
 
         Returns the other members that lived when the poll began, and the bystanders among them.
         """
-        living = self._outlook.others()
+        living = self._view.others()
         if self._out_of_reach:
             # Forget the silence of the members that have returned or left.
-            self._out_of_reach &= set(self._outlook.not_left()) - living
+            self._out_of_reach &= set(self._view.not_left()) - living
         promising_first = self._ledger.whom_to_ask(poll, living)
         bystanders = self._ledger.peers.bystanders(
             self._agent.reactor.seconds(), self._incarnations
@@ -221,7 +221,7 @@ class Poller:
         lack = Lack(self._agent.reactor.seconds(), self._incarnations(member))
         for items in _in_parts(open_items):
             while (answer := await self._request(member, poll, items)) is NoAnswer.SILENT:
-                if not self._outlook.is_living(member):
+                if not self._view.is_living(member):
                     # A member that is listed as failed is not waited for.
                     self._out_of_reach.add(member)
                     return

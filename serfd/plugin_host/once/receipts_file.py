@@ -14,9 +14,9 @@ from msgspec import Meta, Struct
 from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.agent import Agent
+from serfd.plugin_host.once.change_history import Item
 from serfd.plugin_host.once.ledger import PAUSE, Ledger
 from serfd.plugin_host.once.messages import NUMBER_MAX
-from serfd.plugin_host.once.sightings import Item
 from serfd.system.net.timer import Timer
 from serfd.system.storage.state_file import StateFile
 
@@ -41,7 +41,7 @@ class Stored(Struct, frozen=True):
     is_complete: bool = True
     """Whether the daemon stopped cleanly. False while it runs, so that a crash leaves it false.
 
-    It also stays false if the daemon stops before `RollCall` has reported the members that did not
+    It also stays false if the daemon stops before `AbsentMembers` has reported the members that did not
     return after a power cut, so that the next daemon reports them."""
 
 

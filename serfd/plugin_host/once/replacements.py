@@ -16,8 +16,8 @@ from itertools import chain, takewhile
 
 from serfd.base.bounded import BoundedMap
 from serfd.events import UserEvent
+from serfd.plugin_host.once.change_history import Item, user_item
 from serfd.plugin_host.once.messages import ItemQuestion
-from serfd.plugin_host.once.sightings import Item, user_item
 from serfd.protocol.serf.recent_ring import RING_SIZE
 
 STORED_MAX = 1024

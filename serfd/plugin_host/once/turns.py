@@ -18,8 +18,8 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import cache
 
 from serfd.events import Member, UserEvent
+from serfd.plugin_host.once.change_history import Item, digest_of
 from serfd.plugin_host.once.messages import ItemQuestion
-from serfd.plugin_host.once.sightings import Item, digest_of
 from serfd.protocol.serf.choices import chosen_among
 
 

@@ -24,7 +24,7 @@ Terms:
   made up for are *followed*, under a *key*: the member's name for an update, and otherwise its
   place.
 - A member is *in question* while the plugin may be wrong about it, and otherwise *settled*.
-- A *stopgap* puts a member back on the plugin's list while its real update keeps failing: an update
+- A *fallback* puts a member back on the plugin's list while its real update keeps failing: an update
   from its present state to itself, and then a join.
 - A *pager* is a plugin with a hook for ends but none for joins, so it keeps no list.
 """

@@ -84,7 +84,7 @@ class ResyncDeliveries(Deliveries):
 
     def _work(self) -> None:
         # Events are made up only when there is nothing else to do.
-        if self._interposed is not None or self.mailbox:
+        if self._next_step is not None or self.mailbox:
             super()._work()
         elif self._state() in RUNNING:
             event = self._resync.next_event()
@@ -122,13 +122,13 @@ class ResyncDeliveries(Deliveries):
     def _make_up(self, event: MemberEvent) -> None:
         """Deliver an event that the plugin has missed or failed to handle.
 
-        It bypasses the mailbox, so a failure does not make the plugin rest. `_resync` repeats the
+        It bypasses the mailbox, so a failure causes no backoff. `_resync` repeats the
         event, or else it is listed as failed.
         """
 
         def ended(result: HookResult) -> None:
-            # The success of a stopgap must not reset the count of the real update's failures.
-            if not self._resync.is_stopgap(event):
+            # The success of a fallback must not reset the count of the real update's failures.
+            if not self._resync.is_fallback(event):
                 self._policy.made_up_event_ended(call.hook, result, self._tally.last_error)
             if self._count_crash(result):
                 self._drop(event, has_crashed=True)

@@ -16,7 +16,7 @@ A plugin on n1 keeps a pool for each role, and its database is down for a while:
    become of n2, the plugin gets an end with the role c.
 
 Had n2 moved to another address instead, the old place would be owed an end or an update, which is
-tried before the join at the new one. Had the hook refused the role a for good, a stopgap would put
+tried before the join at the new one. Had the hook refused the role a for good, a fallback would put
 n2 into the pool c all the same. A pager gets one end for a member, whatever the record has.
 """
 
@@ -39,10 +39,10 @@ from serfd.plugin_host.delivery.failure_policy import CRASHES_MAX
 from serfd.plugin_host.delivery.logbook import Logbook
 from serfd.plugin_host.hook_calls import DONE, REFUSAL, HookResult, Outcome, hook_of
 from serfd.plugin_host.resync.call import Call
+from serfd.plugin_host.resync.fallback_joins import FallbackJoins
 from serfd.plugin_host.resync.record import STATES_MAX, HeldState, Place, ResyncRecord, place_of
 from serfd.plugin_host.resync.repeats import Repeats
 from serfd.plugin_host.resync.scripts import Scripts
-from serfd.plugin_host.resync.stopgaps import Stopgaps
 from serfd.plugin_host.resync.unreaped import MissedReaps
 from serfd.system.net.timer import Timer
 
@@ -111,7 +111,7 @@ class Resync:
         """When the first of those is tried again, in the reactor's seconds."""
         self._in_question: dict[str, None] = {}
         self._repeats = {kind: Repeats() for kind in FOLLOWED}
-        self._stopgaps = Stopgaps()
+        self._fallbacks = FallbackJoins()
         self._under_way: dict[Hashable, Call] = {}
         """By key, the latest call, until it has ended."""
         self._made_up_calls: dict[MemberEventKind, Call] = {}
@@ -305,15 +305,15 @@ class Resync:
                         for member in chosen
                     )
                     return MemberEvent(kind, tuple(chosen), tuple(before if kind is UPDATE else ()))
-        # Stopgaps come last, when no ordinary call can be made now.
+        # Fallbacks come last, when no ordinary call can be made now.
         stuck = {
             key: member
             for key, member in needed.get(UPDATE, {}).items()
-            if self._needs_stopgap(member)
+            if self._needs_fallback(member)
         }
-        if stopgap := self._stopgaps.next_event(stuck, now):
-            return stopgap
-        look_at = min(look_at, self._stopgaps.due_at(stuck))
+        if fallback := self._fallbacks.next_event(stuck, now):
+            return fallback
+        look_at = min(look_at, self._fallbacks.due_at(stuck))
         if reap := self._reaps.next_event():
             return reap
         if self._reaps.may_be_due:
@@ -322,9 +322,9 @@ class Resync:
         self._timer.set_at(min(look_at, self._next_turn_at) if self._set_aside else look_at)
         return None
 
-    def is_stopgap(self, event: MemberEvent) -> bool:
-        """Return whether a made-up event is from `Stopgaps`, and so makes up for no failure."""
-        return event is self._stopgaps.latest
+    def is_fallback(self, event: MemberEvent) -> bool:
+        """Return whether a made-up event is from `FallbackJoins`, and so makes up for no failure."""
+        return event is self._fallbacks.latest
 
     def hook_begins(self, event: MemberEvent, *, is_made_up: bool) -> None:
         """Note that the hook for an event is called; `is_made_up` unless it is from the mailbox."""
@@ -334,8 +334,8 @@ class Resync:
             self._ends_before_next_join.pop()
         kind = event.kind
         keys = [_key(event.kind, member) for member in event.members]
-        if self.is_stopgap(event):  # it leaves the record and the repeats as they are
-            self._call_in_hook = Call(event, keys, self._stopgap_ended)
+        if self.is_fallback(event):  # it leaves the record and the repeats as they are
+            self._call_in_hook = Call(event, keys, self._fallback_ended)
             return
         self._call_in_hook = call = Call(event, keys, self._ended)
         if is_made_up:
@@ -349,7 +349,7 @@ class Resync:
             if kind is JOIN:
                 # An earlier success no longer counts; this call must succeed too.
                 self._with_handled_join.discard(member.name)
-            self._stopgaps.doubt(member.name)
+            self._fallbacks.doubt(member.name)
             self._under_way[key] = call
             # A real event runs all scripts. A repeat spares those that have handled this change.
             self.scripts.forget(key, but=call.change_of(member) if is_made_up else None)
@@ -364,7 +364,7 @@ class Resync:
         if self._call_in_hook is None or self._call_in_hook.event.kind is not UPDATE:
             return False
         event = self._call_in_hook.event
-        if self.is_stopgap(event):  # the joins for the new process take its place
+        if self.is_fallback(event):  # the joins for the new process take its place
             return False
         states = list(filter(None, map(self._record.find, event.before)))
         for state in states:
@@ -560,9 +560,11 @@ class Resync:
         is_behind = UPDATE in self._kinds_with_hook and bool(self._outdated_states(member))
         # A plugin that has handled an update may remember the member's tags. While a later update
         # is failing, a join would overwrite them, and the repeated update would find nothing to do.
-        # So the join is held back, and the stopgap takes its place.
+        # So the join is held back, and the fallback takes its place.
         is_news = (
-            is_behind and member.name in self._with_handled_update and member.name in self._stopgaps
+            is_behind
+            and member.name in self._with_handled_update
+            and member.name in self._fallbacks
         )
         if member.name not in self._with_handled_join and not is_news:
             needs[JOIN] = member
@@ -589,13 +591,13 @@ class Resync:
         present = None if is_unfinished else self._record.find(member)
         return [state for state in states if state is not present and state not in self._set_aside]
 
-    def _needs_stopgap(self, member: Member) -> bool:
-        """Return whether a live member that needs an update is due for a stopgap."""
+    def _needs_fallback(self, member: Member) -> bool:
+        """Return whether a live member that needs an update is due for a fallback."""
         # A real update has failed, the plugin has handled a join or an update of the member, the
         # updates keep failing, and the present state is recorded. The last matters because a
-        # stopgap records nothing itself.
+        # fallback records nothing itself.
         return (
-            member.name in self._stopgaps
+            member.name in self._fallbacks
             and (member.name in self._with_handled_join or member.name in self._with_handled_update)
             and self._repeats[UPDATE].keeps_failing_for(member.name)
             and self._record.find(member) is not None
@@ -733,8 +735,8 @@ class Resync:
             live = self._live(name)
             if live and self._repeats[JOIN].keeps_failing_for(place_of(live)):
                 continue  # the plugin refuses the present state too
-            if live and self._needs_stopgap(live):
-                continue  # its stopgap has yet to succeed, so it may refuse the present state too
+            if live and self._needs_fallback(live):
+                continue  # its fallback has yet to succeed, so it may refuse the present state too
             present = live and self._record.find(live)
             for place in self._record.places(name):
                 has_failing_end = any(self._repeats[kind].keeps_failing_for(place) for kind in ENDS)
@@ -778,7 +780,7 @@ class Resync:
                 self._repeats[kind].end(key)
                 if kind is JOIN:
                     self._with_handled_join.add(member.name)
-                    self._stopgaps.end(member.name)
+                    self._fallbacks.end(member.name)
                 elif kind is UPDATE:
                     self._update_handled(old, member, since=call.additions)
                 else:
@@ -787,12 +789,12 @@ class Resync:
                     del self._in_question[member.name]
         if failed:
             self._failed(call, failed)
-            # Only a real update earns a stopgap, and not if the hook has merely postponed it. A
+            # Only a real update earns a fallback, and not if the hook has merely postponed it. A
             # refusal can be pinned on a member only if no other has failed in the call.
             if kind is UPDATE and not is_made_up and call.result.retry_in is None:
-                self._owe_stopgaps(failed, is_refused=call.result == REFUSAL and len(failed) == 1)
+                self._owe_fallbacks(failed, is_refused=call.result == REFUSAL and len(failed) == 1)
             elif kind is UPDATE and call.result != REFUSAL:
-                self._stopgaps.may_succeed(member.name for member in failed)
+                self._fallbacks.may_succeed(member.name for member in failed)
         if kind is not JOIN:
             self._restore_successors(call.event)
         self._may_have_event = True
@@ -874,15 +876,15 @@ class Resync:
             for member in members:
                 self._forget(place_of(member))
 
-    def _owe_stopgaps(self, members: Sequence[Member], *, is_refused: bool) -> None:
+    def _owe_fallbacks(self, members: Sequence[Member], *, is_refused: bool) -> None:
         """Take members whose real update has failed. Scripts see no former tags to refuse."""
-        # A stopgap ends in a join, so it is of no use without that hook.
+        # A fallback ends in a join, so it is of no use without that hook.
         if JOIN in self._kinds_with_hook and not self.scripts.are_used:
             for member in members:
-                self._stopgaps.owe(member.name, is_refused=is_refused)
+                self._fallbacks.owe(member.name, is_refused=is_refused)
 
-    def _stopgap_ended(self, call: Call) -> None:
-        self._stopgaps.ended(call, self._agent.reactor.seconds())
+    def _fallback_ended(self, call: Call) -> None:
+        self._fallbacks.ended(call, self._agent.reactor.seconds())
         self._may_have_event = True
 
     def _ended_late(self, event: MemberEvent) -> None:
@@ -960,7 +962,7 @@ class Resync:
     def _forget_update(self, name: str) -> None:
         self._update_still_due.discard(name)
         self._with_handled_update.discard(name)
-        self._stopgaps.end(name)
+        self._fallbacks.end(name)
         self.scripts.forget(name)
         self._under_way.pop(name, None)
         self._repeats[UPDATE].end(name)

@@ -5,7 +5,7 @@ import json
 import msgspec
 import pytest
 
-from serfd.plugin_host.triage.listing import DeliveryRow
+from serfd.plugin_host.dead_letters.listing import DeliveryRow
 from tests.fake_agent import HELLO, RecordedAgent, reply
 
 ROWS = [

@@ -31,7 +31,7 @@ def deliver(policy, outcomes, hook="user_event"):
 
 
 @pytest.mark.parametrize(
-    ("outcomes", "event_retries", "is_repeated", "rest", "rest_in_a_stop", "is_failing"),
+    ("outcomes", "event_retries", "is_repeated", "backoff", "backoff_in_a_stop", "is_failing"),
     [
         (".", 0, False, 0, 0, False),
         ("FF", 0, False, 0, 0, False),
@@ -55,17 +55,17 @@ def deliver(policy, outcomes, hook="user_event"):
         ("C" * 9, 0, False, 1, 0, True),
     ],
 )
-def test_events(outcomes, event_retries, is_repeated, rest, rest_in_a_stop, is_failing):
+def test_events(outcomes, event_retries, is_repeated, backoff, backoff_in_a_stop, is_failing):
     policy = new_policy(event_retries)
     assert deliver(policy, outcomes) == is_repeated
-    assert policy.rest(NOW, is_stopping=False) == rest
-    assert policy.rest(NOW, is_stopping=True) == rest_in_a_stop
+    assert policy.backoff(NOW, is_stopping=False) == backoff
+    assert policy.backoff(NOW, is_stopping=True) == backoff_in_a_stop
     assert policy.is_failing == is_failing
     assert policy.has_failures == (outcomes[-1] != ".")
 
 
 @pytest.mark.parametrize(
-    ("outcomes", "rest", "is_failing"),
+    ("outcomes", "backoff", "is_failing"),
     [
         ("FF", 0, False),
         ("FFF", 1, True),
@@ -74,12 +74,12 @@ def test_events(outcomes, event_retries, is_repeated, rest, rest_in_a_stop, is_f
         ("FFF.", 0, False),
     ],
 )
-def test_queries(outcomes, rest, is_failing):
+def test_queries(outcomes, backoff, is_failing):
     policy = new_policy()
     for letter in outcomes:
         policy.query_ended("query", RESULTS[letter], letter, NOW)
-    assert (max(0, policy.queried_again_at - NOW), policy.is_failing) == (rest, is_failing)
-    assert policy.rest(NOW, is_stopping=False) == 0
+    assert (max(0, policy.queried_again_at - NOW), policy.is_failing) == (backoff, is_failing)
+    assert policy.backoff(NOW, is_stopping=False) == 0
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ def test_a_made_up_event_ends_a_rest_but_causes_none():
     assert policy.hook_errors == {}
     deliver(policy, "FFF")
     policy.made_up_event_ended("member_join", DONE, "")
-    assert (policy.is_failing, policy.rest(NOW, is_stopping=False)) == (False, 0)
+    assert (policy.is_failing, policy.backoff(NOW, is_stopping=False)) == (False, 0)
 
 
 def test_failed_starts():
@@ -116,7 +116,7 @@ def test_failed_starts():
 
 
 @pytest.mark.parametrize(
-    ("lifetimes", "rest", "outage_while_down", "outage_after_restart"),
+    ("lifetimes", "backoff", "outage_while_down", "outage_after_restart"),
     [
         ([5], 1, "its process has ended", ""),
         ([5, 5], 2, "its process keeps ending", "its process keeps ending"),
@@ -124,12 +124,12 @@ def test_failed_starts():
         ([5, 5, 71], 1, "its process has ended", ""),
     ],
 )
-def test_crashes(lifetimes, rest, outage_while_down, outage_after_restart):
-    policy, now, rests = new_policy(), NOW, []
+def test_crashes(lifetimes, backoff, outage_while_down, outage_after_restart):
+    policy, now, backoffs = new_policy(), NOW, []
     for seconds in lifetimes:
         policy.started(now)
         now += seconds
-        rests.append(policy.crashed(now))
-    assert (rests[-1], policy.outage(now)) == (rest, outage_while_down)
+        backoffs.append(policy.crashed(now))
+    assert (backoffs[-1], policy.outage(now)) == (backoff, outage_while_down)
     policy.started(now)
     assert (policy.outage(now + 59), policy.outage(now + 60)) == (outage_after_restart, "")

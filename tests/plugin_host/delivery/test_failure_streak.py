@@ -1,15 +1,15 @@
-"""`FailureStreak`: each further failure doubles the rest, up to a limit."""
+"""`FailureStreak`: each further failure doubles the backoff, up to a limit."""
 
 import pytest
 
-from serfd.plugin_host.delivery.failure_policy import REST, FailureStreak
+from serfd.plugin_host.delivery.failure_policy import BACKOFF, FailureStreak
 
 
 @pytest.mark.parametrize(
-    ("length", "rest"),
-    [(0, 0), (2, 0), (3, 1), (4, 2), (8, 32), (9, REST.longest), (5000, REST.longest)],
+    ("length", "backoff"),
+    [(0, 0), (2, 0), (3, 1), (4, 2), (8, 32), (9, BACKOFF.longest), (5000, BACKOFF.longest)],
 )
-def test_a_rest_follows_from_the_number_of_failures(length: int, rest: float) -> None:
+def test_a_backoff_follows_from_the_number_of_failures(length: int, backoff: float) -> None:
     streak = FailureStreak(3)
     streak.length = length
-    assert streak.rest == rest
+    assert streak.backoff == backoff

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.agent.plugin_problems import problems_of
-from serfd.plugin_host.delivery.failure_policy import REST
+from serfd.plugin_host.delivery.failure_policy import BACKOFF
 from tests.plugin_host.hosting import start, turns
 
 
@@ -29,7 +29,7 @@ def test_a_failed_start_is_an_outage_also_while_it_is_repeated(agent, clock, hos
     assert outages(host) == ["a"]
     [problem] = problems_of(host.stats())
     assert problem.cause.endswith("it cannot be started. Last error: start: OSError: no database")
-    clock.advance(REST.first)
+    clock.advance(BACKOFF.first)
     turns(clock)
     assert (agent.seen, outages(host)) == (["start", "start"], ["a"])
     agent.gate("database").callback(None)
@@ -48,7 +48,7 @@ def test_a_crash_loop_is_one_outage_until_the_plugin_has_run_for_a_while(clock, 
         clock.advance(10)
         turns(clock)
         assert (host.stats()[0].state, outages(host)) == ("running", after_restart)
-    clock.advance(REST.longest)
+    clock.advance(BACKOFF.longest)
     assert outages(host) == []
 
 

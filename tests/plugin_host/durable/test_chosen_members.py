@@ -8,8 +8,8 @@ from serfd.client.envelopes import envelope
 from serfd.events import UserEvent
 from serfd.plugin_host.durable.journal_file import decode, encode
 from serfd.testing.virtual_machine import VirtualMachine
+from tests.plugin_host.dead_letters.operating import Operator
 from tests.plugin_host.snapshots import snapshots
-from tests.plugin_host.triage.operating import Operator
 
 __all__ = ["snapshots"]
 

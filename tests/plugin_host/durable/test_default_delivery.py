@@ -12,8 +12,8 @@ from serfd.plugin_host.durable.journal_file import JournalFile
 from serfd.system.storage.history_file import HistoryFile
 from serfd.system.storage.open_files import LOOK_INTERVAL
 from serfd.testing.virtual_machine import VirtualMachine
+from tests.plugin_host.dead_letters.operating import Operator, notes, refusal
 from tests.plugin_host.snapshots import snapshots  # noqa: F401 - a fixture
-from tests.plugin_host.triage.operating import Operator, notes, refusal
 
 pytestmark = pytest.mark.usefixtures("snapshots")
 

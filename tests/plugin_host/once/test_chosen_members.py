@@ -5,7 +5,7 @@ import pytest
 from plugins.webhook.events.ledger import key_of
 from serfd.client.envelopes import envelope
 from serfd.hooks import UserEvent, hookimpl
-from serfd.plugin_host.once.sightings import digest_of
+from serfd.plugin_host.once.change_history import digest_of
 
 
 class Site:

@@ -7,6 +7,7 @@ import pytest
 
 from serfd.agent.asking import pack, unpack
 from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.plugin_host.once.change_history import user_item
 from serfd.plugin_host.once.ledger import Ledger, Position
 from serfd.plugin_host.once.messages import (
     CALLER_MAX,
@@ -19,7 +20,6 @@ from serfd.plugin_host.once.messages import (
     Purpose,
 )
 from serfd.plugin_host.once.peers import SILENCES_MAX
-from serfd.plugin_host.once.sightings import user_item
 
 HASH = bytes(12)
 
@@ -27,7 +27,7 @@ HASH = bytes(12)
 def see(ledger, kind, now, **tags):
     member = Member("n9", bytes([10, 0, 0, 9]), 7946, tags, Status.ALIVE, bytes(6), since=1.0)
     event = MemberEvent(MemberEventKind(f"member-{kind}"), (member,))
-    ledger.sightings.saw(event, now, may_be_cut_off=False)
+    ledger.history.saw(event, now, may_be_cut_off=False)
     return event
 
 
@@ -231,7 +231,7 @@ def test_the_hashes_are_those_of_the_specification(n1):
         return sha256(b"".join(bytes([0, 0, 0, len(it)]) + it for it in parts)).digest()[:12]
 
     (failed,), (update,) = claim(n1, "failed", 1).items, claim(n1, "update", 1, a="1", b="2").items
-    (user,) = n1.sightings.items_of(UserEvent(17, "deploy", b"v2", coalesce=True), 1)
+    (user,) = n1.history.items_of(UserEvent(17, "deploy", b"v2", coalesce=True), 1)
     tags = sorted([h(b"a", b"1"), h(b"b", b"2")])
     assert (failed.subject, failed.digest) == (h(b"presence", b"n9"), h(b"member-failed", b"n9"))
     assert update.subject == h(b"tags", b"n9")

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.events import MemberEvent, MemberEventKind, UserEvent
 from serfd.hooks import RetryLater, hookimpl
-from serfd.plugin_host.delivery.logbook_entries import Occasion
+from serfd.plugin_host.delivery.logbook_entries import UnqueuedEvent
 from serfd.plugin_host.delivery.script_runs import ScriptRun
 from serfd.plugin_host.once.ledger import Ledger
 from serfd.protocol.wire import serf_messages, swim_messages
@@ -602,7 +602,7 @@ def test_a_script_that_outlives_a_restart_holds_the_others_back_but_not_for_ever
     cluster, desk, monkeypatch
 ):
     def left_runs(_folder, _stored, _id_of, now):
-        yield ScriptRun(Occasion("before-restart", "", now), "", now, lambda: 4711, "user", "")
+        yield ScriptRun(UnqueuedEvent("before-restart", "", now), "", now, lambda: 4711, "user", "")
 
     monkeypatch.setattr("serfd.plugin_host.delivery_options.left_runs", left_runs)
     cluster.restart("n3")

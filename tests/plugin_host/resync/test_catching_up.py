@@ -6,7 +6,7 @@ from serfd.agent.outages.rules import MEETING_TIME
 from serfd.features import rpc_commands
 from serfd.hooks import RetryLater, hookimpl
 from serfd.testing import SerfCluster
-from tests.plugin_host.triage.operating import session_on
+from tests.plugin_host.dead_letters.operating import session_on
 
 pytestmark = pytest.mark.slow
 

@@ -146,7 +146,7 @@ def test_no_join_brings_news_in_an_outage_whose_first_error_looks_like_a_refusal
     assert [role for name, role in pools.rows if name == "n1"] == ["web"]
 
 
-def test_a_stopgap_does_not_interrupt_the_warning(cluster, pools):
+def test_a_fallback_does_not_interrupt_the_warning(cluster, pools):
     set_roles(cluster, "web", "late typo")
     cluster.simulation.update_tags("n3", {"role": "web"})
     for _ in range(100):

@@ -28,6 +28,7 @@ from serfd.testing.plugin_files import PluginFiles
 from serfd.testing.virtual_child import as_built
 from serfd.testing.virtual_daemon import JoinOnce, VirtualDaemon
 from serfd.testing.virtual_machine import VirtualMachine
+from tests.plugin_host.dead_letters.operating import session_on
 from tests.plugin_host.stories.hooks import PLUGIN, Hooks
 from tests.plugin_host.stories.record import (
     EVERYBODY,
@@ -39,7 +40,6 @@ from tests.plugin_host.stories.record import (
     Status,
     Wait,
 )
-from tests.plugin_host.triage.operating import session_on
 
 STATUS_INTERVAL = 2
 

@@ -7,11 +7,11 @@ from unittest import mock
 from serfd.config.load import load
 from serfd.features import rpc_commands
 from serfd.system.subprocesses import pid_file
+from tests.plugin_host.dead_letters.operating import session_on
 from tests.plugin_host.stories.fleet import Fleet
 from tests.plugin_host.stories.hooks import PLUGIN
 from tests.plugin_host.stories.programs import FIRST_PID, Plan, ScriptMachine
 from tests.plugin_host.stories.record import Life
-from tests.plugin_host.triage.operating import session_on
 
 SCRIPTS = ("fetch", "install")
 WAIT_TIMEOUT = 120

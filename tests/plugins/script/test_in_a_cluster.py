@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.plugin_host.triage.operating import Operator
+from tests.plugin_host.dead_letters.operating import Operator
 
 
 @pytest.fixture

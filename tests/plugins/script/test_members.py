@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 
 from serfd.events import Instance, MemberEventKind, Service, ServiceChange, ServiceEvent
 from serfd.testing.virtual_machine import VirtualAgent
-from tests.plugin_host.triage.operating import Operator
+from tests.plugin_host.dead_letters.operating import Operator
 from tests.plugins.script.script_host import Running, member, result
 
 LEAVE, FAILED, UPDATE = MemberEventKind.LEAVE, MemberEventKind.FAILED, MemberEventKind.UPDATE

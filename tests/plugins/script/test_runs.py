@@ -10,12 +10,12 @@ from serfd.events import UserEvent
 from serfd.features.rpc_commands import change_delivery
 from serfd.features.status.overview import event_survey
 from serfd.plugin_host.delivery.logbook import SUPERSEDED, Logbook
+from tests.plugin_host.dead_letters.operating import session_on
 from tests.plugin_host.stories.hooks import PLUGIN
 from tests.plugin_host.stories.programs import Plan, program_ends
 from tests.plugin_host.stories.record import Setup
 from tests.plugin_host.stories.script_fleet import ScriptFleet
 from tests.plugin_host.stories.script_runs import JUDGES
-from tests.plugin_host.triage.operating import session_on
 
 pytestmark = pytest.mark.slow
 

@@ -3,9 +3,9 @@
 import pytest
 
 from serfd.features.status.overview.outcome_tally import OutcomeTally, WaitResult
+from serfd.plugin_host.dead_letters import reminders
 from serfd.plugin_host.delivery.logbook import Logbook
 from serfd.plugin_host.delivery.script_runs import Attempt
-from serfd.plugin_host.triage import reminders
 from tests.plugins.script.stories import ScriptStory
 
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5)]

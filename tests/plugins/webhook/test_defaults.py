@@ -4,7 +4,7 @@ from datetime import datetime
 
 import pytest
 
-from tests.plugin_host.triage.operating import Operator
+from tests.plugin_host.dead_letters.operating import Operator
 from tests.plugins.webhook.webhook_host import posted, send, webhook
 
 pytestmark = pytest.mark.slow

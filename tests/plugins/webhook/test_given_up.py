@@ -7,7 +7,7 @@ from base64 import b64decode
 import pytest
 
 from serfd.base.errors import CommandError
-from tests.plugin_host.triage.operating import Operator
+from tests.plugin_host.dead_letters.operating import Operator
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ import pytest
 from serfd.base.errors import ConfigError
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
+from tests.plugin_host.dead_letters.operating import Operator
 from tests.plugin_host.snapshots import snapshots
-from tests.plugin_host.triage.operating import Operator
 from tests.plugins.webhook.webhook_host import posted, send, webhook
 
 __all__ = ["snapshots"]

@@ -303,7 +303,7 @@ NO_STORED_FILES = (
     "serfd/testing/",
     "serfd/plugin_host/loading/dry_run.py",
     "serfd/system/storage/state_file.py",
-    "serfd/plugin_host/triage/old_failures.py",
+    "serfd/plugin_host/dead_letters/old_failures.py",
 )
 """Code that writes for people, tests or `--check`, the class that others store through, and a
 reader of former formats."""

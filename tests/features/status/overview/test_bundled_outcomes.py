@@ -8,7 +8,7 @@ from serfd.features.status.overview import event_survey
 from serfd.hooks import hookimpl
 from tests.end_to_end.processes import free_port
 from tests.features.status.overview.waiting import Client
-from tests.plugin_host.triage.operating import Operator
+from tests.plugin_host.dead_letters.operating import Operator
 from tests.plugins.webhook.receivers import receiver
 from tests.releases.sources import ROOT
 

@@ -6,9 +6,9 @@ from serfd.features.status.overview.outcome_tally import RETURN_TIME
 from serfd.plugin_host.delivery import outcome_notes
 from tests.features.status.overview.jobs import ALL, hooks, start
 from tests.features.status.overview.waiting import Client
+from tests.plugin_host.dead_letters.operating import Operator
 from tests.plugin_host.stories.fleet import Fleet
 from tests.plugin_host.stories.record import Setup
-from tests.plugin_host.triage.operating import Operator
 
 __all__ = ["hooks", "start"]
 

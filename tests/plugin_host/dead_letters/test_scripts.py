@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.plugin_host.triage.operating import notes
+from tests.plugin_host.dead_letters.operating import notes
 
 pytestmark = pytest.mark.usefixtures("both_modes")
 

@@ -13,7 +13,7 @@ import msgspec
 from serfd.agent.mailbox import Pending
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
 from serfd.plugin_host.delivery.logbook import Logbook, id_of, identity_of
-from serfd.plugin_host.delivery.logbook_entries import Failure, Logged, Occasion
+from serfd.plugin_host.delivery.logbook_entries import Failure, Logged, UnqueuedEvent
 from serfd.plugin_host.durable.journal import SqliteJournal
 
 _TOTALS = ""
@@ -120,7 +120,7 @@ class FailureRows:
 def event_in(failure: Failure) -> Logged:
     """Return the event of a stored failure. Raises ValueError or TypeError."""
     fields = json.loads(failure.event)
-    kind = next((event_type for key, event_type in _TYPES.items() if key in fields), Occasion)
+    kind = next((event_type for key, event_type in _TYPES.items() if key in fields), UnqueuedEvent)
     try:
         return msgspec.convert(fields, kind)
     except msgspec.ValidationError as error:

@@ -1,6 +1,6 @@
 """`DeliveriesCommand`: serves one request of `serfctl deliveries` for one plugin.
 
-`Triage` decides what is allowed. A failed event has left the mailbox, so its key is None.
+`DeliveryView` decides what is allowed. A failed event has left the mailbox, so its key is None.
 """
 
 import logging
@@ -14,17 +14,23 @@ from serfd.agent.reminder import Reminder
 from serfd.base.errors import CommandError
 from serfd.base.text import shown
 from serfd.events import UserEvent
+from serfd.plugin_host.dead_letters.delivery_view import DeliveryView
+from serfd.plugin_host.dead_letters.listing import (
+    BRIEF_MAX,
+    DeliveryRow,
+    notes_of,
+    rows_of,
+    why_refused,
+)
+from serfd.plugin_host.dead_letters.reminders import is_worth_a_retry, reminders_of
+from serfd.plugin_host.dead_letters.sharing import unfinished_rows
 from serfd.plugin_host.delivery.keeping import has_stand_ins, keeping_of
 from serfd.plugin_host.delivery.logbook import id_of, identity_of
-from serfd.plugin_host.delivery.logbook_entries import Logged, Occasion
+from serfd.plugin_host.delivery.logbook_entries import Logged, UnqueuedEvent
 from serfd.plugin_host.delivery.plugin_state import PluginState
 from serfd.plugin_host.delivery.runner import PluginRunner
 from serfd.plugin_host.delivery.unfinished import unfinished
 from serfd.plugin_host.hook_calls import hook_of, names_text
-from serfd.plugin_host.triage.listing import BRIEF_MAX, DeliveryRow, notes_of, rows_of, why_refused
-from serfd.plugin_host.triage.reminders import is_worth_a_retry, reminders_of
-from serfd.plugin_host.triage.sharing import unfinished_rows
-from serfd.plugin_host.triage.triage import Triage
 
 if TYPE_CHECKING:
     from serfd.plugin_host.once.deliveries import OnceDeliveries
@@ -48,7 +54,7 @@ class DeliveriesCommand:
         if runner.plugin.options.once and runner.state is not PluginState.STOPPED:
             self._shared_outcomes = cast("OnceDeliveries", deliveries).outcomes
             self._shared_outcomes.review()
-        self._triage = Triage(
+        self._view = DeliveryView(
             logbook=deliveries.logbook,
             queued=deliveries.queued,
             unfinished=list(unfinished(deliveries, agent.wall_clock())),
@@ -59,11 +65,11 @@ class DeliveriesCommand:
 
     def rows(self, *, is_brief: bool) -> Iterator[DeliveryRow]:
         """Yield the plugin's events."""
-        return rows_of(self._plugin, self._deliveries, self._triage, is_brief=is_brief)
+        return rows_of(self._plugin, self._deliveries, self._view, is_brief=is_brief)
 
     def notes(self, *, is_brief: bool) -> Iterator[str]:
         """Yield a sentence about each thing that `rows` leaves out."""
-        for note in notes_of(self._plugin, self._deliveries, self._triage, is_brief=is_brief):
+        for note in notes_of(self._plugin, self._deliveries, self._view, is_brief=is_brief):
             yield f"plugin {self._plugin.name}: {note}"
 
     def unfinished(self, *, with_output: bool) -> Iterator[DeliveryRow]:
@@ -72,24 +78,23 @@ class DeliveriesCommand:
         runs_scripts = not self._plugin.table.keys().isdisjoint(("handlers", "handlers_dir"))
         hides_output = (runs_scripts or self._plugin.options.plugin == "script") and not with_output
         rows = self.rows(is_brief=True)
-        return unfinished_rows(rows, self._triage.logbook, hides_output=hides_output)
+        return unfinished_rows(rows, self._view.logbook, hides_output=hides_output)
 
     @property
     def is_long(self) -> bool:
         """Whether a brief list leaves out events."""
-        return max(len(self._triage.failed), len(self._triage.unfinished)) > BRIEF_MAX
+        return max(len(self._view.failed), len(self._view.unfinished)) > BRIEF_MAX
 
     def can_retry(self) -> bool:
         """Return whether a failed event may be retried without `-force`."""
         return any(
-            is_worth_a_retry(event, self._runner, self._triage)
-            and not self._triage.why_outdated(event)
-            for event, _ in self._triage.failed
+            is_worth_a_retry(event, self._runner, self._view) and not self._view.why_outdated(event)
+            for event, _ in self._view.failed
         )
 
     def reminders(self) -> Iterator[Reminder]:
         """Yield the notes of `serfctl status` about the plugin's events."""
-        return reminders_of(self._runner, self._triage)
+        return reminders_of(self._runner, self._view)
 
     async def change(
         self, action: Literal["retry", "skip"], wanted: str, author: str, *, force: bool
@@ -99,17 +104,17 @@ class DeliveriesCommand:
         Raises CommandError if the id is unknown, or the plugin allows neither action.
         """
         name = self._plugin.name
-        book = self._triage.logbook
-        if book.is_blind:
+        book = self._view.logbook
+        if book.is_fire_and_forget:
             # Its mailbox does not hold the real work, except for the events that it never finished.
-            failed = (each for each in self._triage.select("all") if book.may_change(each.event))
+            failed = (each for each in self._view.select("all") if book.may_change(each.event))
             selected = [each for each in failed if wanted in ("all", id_of(each.event))]
             if not selected and action == "skip" and self._has_waiting_post(wanted):
-                selected = self._triage.select(wanted)
+                selected = self._view.select(wanted)
             if not selected:
                 raise CommandError(f"plugin {name}: {why_refused(self._plugin)}")
         else:
-            selected = self._triage.select(wanted)
+            selected = self._view.select(wanted)
         ltimes = (event.ltime for event, _ in selected if isinstance(event, UserEvent))
         # Move the Lamport clock past these events, so that no new event is taken for one of them.
         self._agent.event_intake.resume_after(ltimes)
@@ -127,7 +132,7 @@ class DeliveriesCommand:
             log.info("plugin %s: %s of event %s by %s", name, action, id_of(event), shown(author))
             if self._is_running(key):
                 notes.append("the running call goes on, but is not repeated")
-        if not selected and self._triage.queued:
+        if not selected and self._view.queued:
             notes.append("all means the failed events; name a running or waiting one by its id")
         if self._shared_outcomes is not None and action == "skip" and done:
             notes = await self._shared_outcomes.announce_skips(done)
@@ -143,18 +148,18 @@ class DeliveriesCommand:
         """Whether an id names a user event that a webhook without `once` keeps in its mailbox."""
         if keeping_of(self._plugin).posted is None or has_stand_ins(self._plugin):
             return False
-        queued = self._triage.queued.values()
+        queued = self._view.queued.values()
         return any(isinstance(event, UserEvent) and id_of(event) == wanted for event in queued)
 
     def _is_running(self, key: int | None) -> bool:
-        return any(entry.is_running and entry.key == key for entry in self._triage.unfinished)
+        return any(entry.is_running and entry.key == key for entry in self._view.unfinished)
 
     def _retry(self, event: Logged, key: int | None, *, force: bool) -> None:
         """Queue a failed event again. Raises CommandError if that is not allowed."""
         deliveries = self._deliveries
         if key is not None:
             raise CommandError("it is already running or waiting")
-        if isinstance(event, Occasion) or hook_of(event) not in self._plugin.hooks:
+        if isinstance(event, UnqueuedEvent) or hook_of(event) not in self._plugin.hooks:
             raise CommandError("the plugin has no hook that could get this event again")
         if keeping_of(self._plugin).posted is not None and not isinstance(event, UserEvent):
             raise CommandError("a webhook can post only user events again")
@@ -162,7 +167,7 @@ class DeliveriesCommand:
             raise CommandError(_RESYNCED)
         if deliveries.mailbox.is_full:
             raise CommandError("the plugin's mailbox is full")
-        why = "" if force else self._triage.why_outdated(event)
+        why = "" if force else self._view.why_outdated(event)
         if why:
             raise CommandError(f"{why}; add -force to retry it anyway")
         if self._shared_outcomes is not None:
@@ -172,13 +177,13 @@ class DeliveriesCommand:
     def _skip(self, event: Logged, key: int | None, *, force: bool) -> None:
         """Drop an event for good; with `once`, for all members. Raises CommandError if refused."""
         deliveries = self._deliveries
-        if key is not None and deliveries.makes_up_for(self._triage.queued[key]):
+        if key is not None and deliveries.makes_up_for(self._view.queued[key]):
             raise CommandError(_RESYNCED)
         if any(delivery.key == key for delivery in deliveries.ahead):
             raise CommandError(
                 "the plugin's own process has it already; durable = true avoids that"
             )
-        replaced = self._triage.skipped_with(event)
+        replaced = self._view.skipped_with(event)
         # With `once`, the receipt of a skip also counts for the older coalescing events of its
         # name. Those that have not ended yet would never run, so the operator must agree.
         older = [other for other in replaced if not deliveries.outcome(other)]

@@ -2,9 +2,9 @@
 
 import pytest
 
+from serfd.plugin_host.dead_letters.delivery_view import DeliveryView
 from serfd.plugin_host.once.ledger import Ledger
-from serfd.plugin_host.triage.triage import Triage
-from tests.plugin_host.triage.stories import STORIES
+from tests.plugin_host.dead_letters.stories import STORIES
 
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35)]
@@ -22,7 +22,7 @@ def test_the_invariants_hold(kind, seed):
     ("kind", "owner", "method", "judge"),
     [
         ("once", Ledger, "skip", "skipped_calls"),
-        ("durable", Triage, "why_outdated", "undone_events"),
+        ("durable", DeliveryView, "why_outdated", "undone_events"),
     ],
 )
 def test_a_judge_notices_a_broken_rule(monkeypatch, kind, owner, method, judge):

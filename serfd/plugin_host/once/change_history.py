@@ -1,4 +1,4 @@
-"""`Sightings`: the changes of members that this node has seen, and from when to when each was true.
+"""`ChangeHistory`: the changes of members that this node has seen, and from when to when each was true.
 
 A claim names a change and says how long ago the claimant saw it. `Ledger` decides from the times
 kept here. No call is needed if:
@@ -25,7 +25,7 @@ from serfd.base.bounded import BoundedMap
 from serfd.events import Member, MemberEvent, MemberEventKind, UserEvent
 from serfd.plugin_host.once.messages import NO_CALL, hashed
 
-SIGHTINGS_MAX = 16384
+HISTORY_MAX = 16384
 """A node remembers this many changes of members, and the last change of as many subjects."""
 
 _JOIN = MemberEventKind.JOIN
@@ -48,7 +48,7 @@ class Item(Struct, eq=False):
     """When this node saw the subject's next change."""
     may_be_false_failure: bool = False
     """This node may have been cut off when it saw the failure."""
-    is_first_sighting: bool = False
+    is_first_seen: bool = False
     """This node knew nothing of the subject before, so a join may be no real one."""
     doubtful_failure_before: "Item | None" = None
     """If that failure was false, neither it nor this join needs a call."""
@@ -64,14 +64,14 @@ class Item(Struct, eq=False):
     is_replaceable: bool = False
 
 
-class Sightings:
+class ChangeHistory:
     """Makes the `Item` for each change, and finds it again."""
 
     def __init__(self, own_name: str) -> None:
         self._own_name = own_name
-        self._by_identity: BoundedMap[int, Item] = BoundedMap(SIGHTINGS_MAX)
+        self._by_identity: BoundedMap[int, Item] = BoundedMap(HISTORY_MAX)
         """By the `id` of its member, which the item keeps from being used again."""
-        self.latest: BoundedMap[bytes, Item] = BoundedMap(SIGHTINGS_MAX)
+        self.latest: BoundedMap[bytes, Item] = BoundedMap(HISTORY_MAX)
         """By subject, the item that is true now."""
         self.met_at = inf
         """When this node first saw another member. A claimant takes this for the time of this
@@ -159,7 +159,7 @@ class Sightings:
             self.met_at = min(self.met_at, item.seen_at)
         last = self.latest.get(item.subject)
         if last is None:
-            item.is_first_sighting = True
+            item.is_first_seen = True
         else:
             last.ended_at = item.seen_at
             if last.may_be_false_failure and item.kind is _JOIN:

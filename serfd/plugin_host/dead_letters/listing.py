@@ -10,11 +10,11 @@ from msgspec import UNSET, Struct, UnsetType
 from serfd.agent.mailbox import Lost
 from serfd.base.text import cut
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
+from serfd.plugin_host.dead_letters.delivery_view import DeliveryView
 from serfd.plugin_host.delivery.deliveries import Deliveries
 from serfd.plugin_host.delivery.logbook import id_of
-from serfd.plugin_host.delivery.logbook_entries import FailedCalls, Logged, Occasion
+from serfd.plugin_host.delivery.logbook_entries import FailedCalls, Logged, UnqueuedEvent
 from serfd.plugin_host.loading.building import LoadedPlugin
-from serfd.plugin_host.triage.triage import Triage
 
 BRIEF_MAX = 20
 """The list of all plugins has this many failed events of each, and as many waiting ones."""
@@ -54,26 +54,26 @@ class DeliveryRow(Struct):
 
 
 def rows_of(
-    plugin: LoadedPlugin, deliveries: Deliveries, triage: Triage, *, is_brief: bool
+    plugin: LoadedPlugin, deliveries: Deliveries, view: DeliveryView, *, is_brief: bool
 ) -> Iterator[DeliveryRow]:
     """Yield a plugin's ended, failed, running and waiting events."""
-    yield from _ended_rows(plugin, deliveries, triage)
-    yield from _failed_rows(plugin, triage, is_brief=is_brief)
-    yield from _unfinished_rows(plugin, triage, deliveries.open, is_brief=is_brief)
+    yield from _ended_rows(plugin, deliveries, view)
+    yield from _failed_rows(plugin, view, is_brief=is_brief)
+    yield from _unfinished_rows(plugin, view, deliveries.open, is_brief=is_brief)
 
 
 def notes_of(
-    plugin: LoadedPlugin, deliveries: Deliveries, triage: Triage, *, is_brief: bool
+    plugin: LoadedPlugin, deliveries: Deliveries, view: DeliveryView, *, is_brief: bool
 ) -> Iterator[str]:
     """Yield a sentence about each thing that `rows_of` leaves out."""
-    book = triage.logbook
+    book = view.logbook
     has_advice = plugin.options.plugin in _ADVICE_IF_BLIND
-    if book.is_blind and (has_advice or not is_brief):
+    if book.is_fire_and_forget and (has_advice or not is_brief):
         yield why_blind(plugin)
     if plugin.options.resync_members and any(deliveries.errors):
         yield "resync_members repeats the changes of members that have failed; see serfctl status"
-    more_failed = max(0, len(triage.failed) - BRIEF_MAX)
-    more_queued = max(0, len(triage.unfinished) - BRIEF_MAX)
+    more_failed = max(0, len(view.failed) - BRIEF_MAX)
+    more_queued = max(0, len(view.unfinished) - BRIEF_MAX)
     more = more_failed + more_queued
     if is_brief and more:
         yield f"{more} more events; run serfctl deliveries {plugin.name}"
@@ -94,11 +94,13 @@ def why_refused(plugin: LoadedPlugin) -> str:
     return why_blind(plugin)
 
 
-def _ended_rows(plugin: LoadedPlugin, deliveries: Deliveries, triage: Triage) -> list[DeliveryRow]:
+def _ended_rows(
+    plugin: LoadedPlugin, deliveries: Deliveries, view: DeliveryView
+) -> list[DeliveryRow]:
     own_name = plugin.agent.name
     listed: list[Logged] = []
     rows = []
-    for ended in triage.ended:
+    for ended in view.ended:
         # With `once`, the cluster knows better than this member how an event has ended.
         shared_outcome = deliveries.outcome(ended.event)
         if shared_outcome and ended.event in listed:
@@ -115,29 +117,29 @@ def _ended_rows(plugin: LoadedPlugin, deliveries: Deliveries, triage: Triage) ->
     return rows
 
 
-def _failed_rows(plugin: LoadedPlugin, triage: Triage, *, is_brief: bool) -> list[DeliveryRow]:
-    book = triage.logbook
+def _failed_rows(plugin: LoadedPlugin, view: DeliveryView, *, is_brief: bool) -> list[DeliveryRow]:
+    book = view.logbook
     rows = []
     for run in book.silent_exits:
         rows.append(_row(plugin, run.event, "failed", run.time, FailedCalls(1, run.error)))
-    listed = triage.failed[-BRIEF_MAX:] if is_brief else triage.failed
+    listed = view.failed[-BRIEF_MAX:] if is_brief else view.failed
     for event, failure in listed:
         calls = FailedCalls(failure.attempts, failure.error)
         row = _row(plugin, event, "failed", failure.time, calls)
         if book.may_change(event):
-            row.outdated = triage.why_outdated(event)
+            row.outdated = view.why_outdated(event)
         rows.append(row)
-    if book.is_blind:
+    if book.is_fire_and_forget:
         # Put the silent exits between the other failures, the oldest first.
         rows.sort(key=lambda row: row.age or 0, reverse=True)
     return rows
 
 
 def _unfinished_rows(
-    plugin: LoadedPlugin, triage: Triage, open_keys: Container[int], *, is_brief: bool
+    plugin: LoadedPlugin, view: DeliveryView, open_keys: Container[int], *, is_brief: bool
 ) -> Iterator[DeliveryRow]:
-    for entry in triage.unfinished[: BRIEF_MAX if is_brief else None]:
-        calls = triage.logbook.failed_calls(entry.event, entry.key)
+    for entry in view.unfinished[: BRIEF_MAX if is_brief else None]:
+        calls = view.logbook.failed_calls(entry.event, entry.key)
         state = "running" if entry.is_running else "waiting"
         row = _row(plugin, entry.event, state, entry.since, calls)
         row.waits_for = entry.waits_for
@@ -177,7 +179,7 @@ def _row(
         case ServiceEvent():
             row.event = "service-changed"
             row.members = [change.instance.member.name for change in event.changes[:NAMES_MAX]]
-        case Occasion():
+        case UnqueuedEvent():
             row.event = event.event
             row.name = event.name
         case Lost():

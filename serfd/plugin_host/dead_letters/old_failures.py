@@ -16,11 +16,11 @@ from pathlib import Path
 import msgspec
 
 from serfd.agent.agent import Agent
+from serfd.plugin_host.dead_letters.failure_rows import FailureRows, event_in
 from serfd.plugin_host.delivery import set_aside
 from serfd.plugin_host.delivery.logbook import FAILED_MAX, Logbook
 from serfd.plugin_host.delivery.logbook_entries import Failure
 from serfd.plugin_host.durable.mailbox import DurableMailbox
-from serfd.plugin_host.triage.failure_rows import FailureRows, event_in
 from serfd.system.storage.state_file import StateFile
 
 FOLDER = "deliveries.d"

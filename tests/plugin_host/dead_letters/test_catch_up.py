@@ -4,7 +4,7 @@ import pytest
 
 from serfd.plugin_host.once.deliveries import OnceDeliveries
 from serfd.plugin_host.once.poller import Poller
-from tests.plugin_host.triage.operating import MEMBERS, fail_everywhere, notes, refusal
+from tests.plugin_host.dead_letters.operating import MEMBERS, fail_everywhere, notes, refusal
 
 
 @pytest.fixture

@@ -4,10 +4,10 @@ import pytest
 
 from serfd.base.errors import CommandError
 from serfd.features.rpc_commands import change_delivery
+from serfd.plugin_host.dead_letters import listing
 from serfd.plugin_host.delivery import logbook
-from serfd.plugin_host.triage import listing
 from serfd.rpc.rights import Right, needed_for
-from tests.plugin_host.triage.operating import Operator, refusal, session_on
+from tests.plugin_host.dead_letters.operating import Operator, refusal, session_on
 
 
 @pytest.mark.usefixtures("both_modes")

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.features import rpc_commands
-from tests.plugin_host.triage.operating import notes, session_on
+from tests.plugin_host.dead_letters.operating import notes, session_on
 
 FAILED = "plugin job has 1 failed event(s) to retry or skip; see serfctl deliveries job"
 WAITING = "plugin job has kept an event waiting for over a minute; see serfctl deliveries job"

@@ -2,8 +2,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.plugin_host.dead_letters.operating import Operator
 from tests.plugin_host.snapshots import snapshots  # noqa: F401 - a fixture
-from tests.plugin_host.triage.operating import Operator
 
 
 @pytest.fixture

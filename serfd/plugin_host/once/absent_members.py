@@ -1,9 +1,9 @@
-"""`RollCall`: reports the members that stay away after all have lost their power together.
+"""`AbsentMembers`: reports the members that stay away after all have lost their power together.
 
 Nobody has seen those fail, so no event says so. The members get `MEETING_TIME` to return. Those
 that are still absent then are reported in a made-up `member-failed` event.
 
-The `Gate` begins a roll call if this node's last daemon has ended abruptly. But perhaps only this
+The `Gate` begins this if this node's last daemon has ended abruptly. But perhaps only this
 node has crashed, and the others have handled those failures meanwhile. So it asks a few members
 about that. It does so as soon as it has met them, since they too may be gone when `MEETING_TIME` is
 over.
@@ -21,7 +21,7 @@ from serfd.plugin_host.once.poller import Poller
 from serfd.system.net.timer import Timer
 
 
-class RollCall:
+class AbsentMembers:
     """Does nothing until `begin` is called."""
 
     def __init__(self, agent: Agent, poller: Poller, report: Callable[[MemberEvent], None]) -> None:

@@ -1,4 +1,4 @@
-"""`Triage`: decides which of a plugin's events an operator may retry or skip. It has no I/O.
+"""`DeliveryView`: decides which of a plugin's events an operator may retry or skip. It has no I/O.
 
 Suppose that the hook has failed for the event `deploy v1`, and has succeeded for `deploy v2`. A
 retry of v1 would leave the old version running, so v1 is outdated, and its retry needs `-force`.
@@ -28,7 +28,7 @@ class SelectedEvent(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Triage:
+class DeliveryView:
     """One plugin's events at the moment of an operator's request."""
 
     logbook: Logbook

@@ -1,6 +1,6 @@
 """Seeded stories in which an operator retries and skips events while other faults overlap.
 
-.venv/bin/python -m tests.plugin_host.triage.stories once|durable FIRST LAST
+.venv/bin/python -m tests.plugin_host.dead_letters.stories once|durable FIRST LAST
 """
 
 import sys

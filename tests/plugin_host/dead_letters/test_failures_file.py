@@ -8,7 +8,7 @@ from serfd.plugin_host.delivery import logbook
 from serfd.plugin_host.delivery.set_aside import FILE_SIZE_MAX
 from serfd.plugin_host.durable.journal_file import JournalFile
 from serfd.system.storage.open_files import LOOK_INTERVAL
-from tests.plugin_host.triage.operating import refusal
+from tests.plugin_host.dead_letters.operating import refusal
 
 
 def failed(op):

@@ -1,69 +1,69 @@
 """The notes with which `serfctl status` points to a plugin's events that wait for a person.
 
 They are derived at each request from the plugin's `Logbook`, which lists its failed events, and
-from the `Triage` that judges those. So they last exactly as long as their cause.
+from the `DeliveryView` that judges those. So they last exactly as long as their cause.
 """
 
 from collections.abc import Iterator
 
 from serfd.agent.reminder import Reminder
 from serfd.events import UserEvent
+from serfd.plugin_host.dead_letters.delivery_view import DeliveryView
 from serfd.plugin_host.delivery.deliveries import Deliveries
 from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
 from serfd.plugin_host.delivery.logbook import SUPERSEDED, identity_of
-from serfd.plugin_host.delivery.logbook_entries import Logged, Occasion
+from serfd.plugin_host.delivery.logbook_entries import Logged, UnqueuedEvent
 from serfd.plugin_host.delivery.runner import PluginRunner
 from serfd.plugin_host.hook_calls import hook_of
-from serfd.plugin_host.triage.triage import Triage
 
 
-def reminders_of(runner: PluginRunner, triage: Triage) -> Iterator[Reminder]:
+def reminders_of(runner: PluginRunner, view: DeliveryView) -> Iterator[Reminder]:
     """Yield a note about a plugin's failed events, and one about those behind a long call."""
     plugin = runner.plugin
     advice = f"see serfctl deliveries {plugin.name}"
     # With the option `once`, an event that has failed here may yet succeed.
-    passed_on = set(map(identity_of, triage.shared))
-    failed = [entry.event for entry in triage.failed if not entry.failure.is_silent]
+    passed_on = set(map(identity_of, view.shared))
+    failed = [entry.event for entry in view.failed if not entry.failure.is_silent]
     given_up = [event for event in failed if identity_of(event) not in passed_on]
-    count = sum(is_worth_a_retry(event, runner, triage) for event in given_up)
+    count = sum(is_worth_a_retry(event, runner, view) for event in given_up)
     if count:
         text = f"plugin {plugin.name} has {count} failed event(s) to retry or skip; {advice}"
         # Where `serfctl` has shown the lost events, it leaves out this reminder about the same
         # failures.
         yield Reminder(text, is_among_lost_events=bool(runner.lost_events))
-    book = triage.logbook
+    book = view.logbook
     if book.lost:
         lost = f"has lost {book.lost} event(s) to a long outage or a full queue"
         yield Reminder(f"plugin {plugin.name} {lost}; see the log, and end this note with a reload")
     now = plugin.agent.wall_clock()
-    if not book.is_blind and _keeps_event_waiting(runner.deliveries, triage, now):
+    if not book.is_fire_and_forget and _keeps_event_waiting(runner.deliveries, view, now):
         text = f"plugin {plugin.name} has kept an event waiting for over a minute; {advice}"
         yield Reminder(text)
 
 
-def is_worth_a_retry(event: Logged, runner: PluginRunner, triage: Triage) -> bool:
+def is_worth_a_retry(event: Logged, runner: PluginRunner, view: DeliveryView) -> bool:
     """Return whether a failed event can be retried, and nothing newer has made up for it."""
-    # An `Occasion`, such as a query, was never queued, so it cannot be delivered again. Nor can an
+    # An `UnqueuedEvent`, such as a query, was never queued, so it cannot be delivered again. Nor can an
     # event for which the plugin no longer has a hook.
-    if isinstance(event, Occasion) or hook_of(event) not in runner.plugin.hooks:
+    if isinstance(event, UnqueuedEvent) or hook_of(event) not in runner.plugin.hooks:
         return False
-    if not triage.logbook.may_change(event):
+    if not view.logbook.may_change(event):
         return False
     if isinstance(event, UserEvent):
-        failure = triage.logbook.failure_of(event)
+        failure = view.logbook.failure_of(event)
         return failure is not None and failure.outdated != SUPERSEDED
     # A change of members or services needs no retry if `resync_members` repeats it anyway, or if a
     # retry could undo something newer.
-    return not runner.deliveries.makes_up_for(event) and not triage.why_outdated(event)
+    return not runner.deliveries.makes_up_for(event) and not view.why_outdated(event)
 
 
-def _keeps_event_waiting(deliveries: Deliveries, triage: Triage, now: float) -> bool:
+def _keeps_event_waiting(deliveries: Deliveries, view: DeliveryView, now: float) -> bool:
     """Return whether an event that has a handler has waited too long behind a running one."""
     # The running events come first. Of the rest, the oldest with a handler decides.
-    for entry in triage.unfinished:
+    for entry in view.unfinished:
         if entry.is_running or deliveries.has_no_handler(entry.event):
             continue
-        first = triage.unfinished[0]
+        first = view.unfinished[0]
         # With `handlers_dir`, any event may yet get a script. But every restart queues changes of
         # members, and those are no reason for a note about a script that has outlasted it.
         is_after_restart = first.run is not None and not first.run.script
@@ -72,6 +72,6 @@ def _keeps_event_waiting(deliveries: Deliveries, triage: Triage, now: float) -> 
             continue
         # An event from before a restart has no arrival time, and counts from the opening of the
         # mailbox.
-        since = entry.since or triage.logbook.mailbox_opened_at
+        since = entry.since or view.logbook.mailbox_opened_at
         return first.is_running and now - since > HOLD_UP_MAX
     return False

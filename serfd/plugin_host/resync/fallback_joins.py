@@ -1,9 +1,9 @@
-"""`Stopgaps`: puts a member back on a plugin's list although its updates keep failing.
+"""`FallbackJoins`: puts a member back on a plugin's list although its updates keep failing.
 
 n2 loses its role and gets it back. A hook that reads the role in `before` refuses the second update
 for ever, so only a join can put n2 back. But that join must never bring news. If it did, a plugin
 that remembers the tags itself would overwrite them, find nothing to do when the update is repeated,
-and keep n2 in its old pool. So a stopgap has two calls:
+and keep n2 in its old pool. So a fallback has two calls:
 
 1. An update from the member's present state to itself, which has no former tags to refuse.
 2. If that has succeeded, a join with the same state, for a hook that skips unchanged members.
@@ -23,12 +23,12 @@ from serfd.plugin_host.resync.call import Call
 from serfd.plugin_host.resync.repeats import Repeats
 
 
-class Stopgaps:
+class FallbackJoins:
     """Has its own pauses, so that it neither delays nor ends the repeats of the failed updates."""
 
     def __init__(self) -> None:
         self._owed: dict[Hashable, Member | None] = {}
-        """By name, the members that may need a stopgap, each in the state for which step 2 is
+        """By name, the members that may need a fallback, each in the state for which step 2 is
         due; None before that."""
         self._refused: set[str] = set()
         """Those of them whose real update and all its repeats have ended in a `REFUSAL`."""
@@ -62,7 +62,7 @@ class Stopgaps:
         self._repeats.end(name)
 
     def next_event(self, stuck: Mapping[Hashable, Member], now: float) -> MemberEvent | None:
-        """Return the next call for the `stuck` members, which are owed a stopgap, by name."""
+        """Return the next call for the `stuck` members, which are owed a fallback, by name."""
         # Step 2 is due only if the member is still in the state for which step 1 was made.
         if held := tuple(member for name, member in stuck.items() if self._owed[name] == member):
             self.latest = MemberEvent(MemberEventKind.JOIN, held)
@@ -77,7 +77,7 @@ class Stopgaps:
         return self._repeats.due_at if stuck else inf
 
     def ended(self, call: Call, now: float) -> None:
-        """Note the outcome of a call. After a failed join, the stopgap begins again."""
+        """Note the outcome of a call. After a failed join, the fallback begins again."""
         members = [member for member in call.event.members if member.name in self._owed]
         # A refusal can be pinned on a member only if the call was about no other.
         is_refused = call.result == REFUSAL and len(call.event.members) == 1

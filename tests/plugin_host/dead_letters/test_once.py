@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.plugin_host.triage.operating import MEMBERS, fail_everywhere, refusal
+from tests.plugin_host.dead_letters.operating import MEMBERS, fail_everywhere, refusal
 
 
 @pytest.mark.parametrize("on", MEMBERS)

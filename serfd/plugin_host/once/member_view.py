@@ -1,4 +1,4 @@
-"""`Outlook`: what this node sees of the members for `once`, and whether it may believe that.
+"""`MemberView`: what this node sees of the members for `once`, and whether it may believe that.
 
 The plugin's `Gate` learns here whom to ask.
 
@@ -12,19 +12,21 @@ from collections.abc import Callable, Iterable, Sequence
 from serfd.agent.agent import Agent
 from serfd.agent.view import may_act
 from serfd.events import MemberEvent, MemberEventKind, Status, Trust, UserEvent
+from serfd.plugin_host.once.change_history import ChangeHistory, Item
 from serfd.plugin_host.once.ledger import Poll
-from serfd.plugin_host.once.sightings import Item, Sightings
 
 _LIVING = (Status.ALIVE, Status.LEAVING)
 
 
-class Outlook:
-    """Passes the changes of members to the `Sightings`, and finds those that need a call."""
+class MemberView:
+    """Passes the changes of members to the `ChangeHistory`, and finds those that need a call."""
 
-    def __init__(self, agent: Agent, sightings: Sightings, has_started: Callable[[], bool]) -> None:
+    def __init__(
+        self, agent: Agent, history: ChangeHistory, has_started: Callable[[], bool]
+    ) -> None:
         """`has_started` returns whether the daemon has begun to start its plugins."""
         self._agent = agent
-        self._sightings = sightings
+        self._history = history
         self._has_started = has_started
         self._now: Callable[[], float] = agent.reactor.seconds
         self._stored: list[MemberEvent | UserEvent] = []
@@ -42,10 +44,10 @@ class Outlook:
             for member in event.members:
                 age = max(0.0, date - (member.since or 0.0))
                 # Date a stored change back to when it happened, since questions give its age.
-                self._sightings.add(event.kind, member, now - age)
+                self._history.add(event.kind, member, now - age)
         for member in self._agent.members():
             if member.status in _LIVING:
-                self._sightings.found(member, now)
+                self._history.found(member, now)
 
     def others(self) -> set[str]:
         """Return the names of the other living members."""
@@ -77,7 +79,7 @@ class Outlook:
         # Once this node has left, its trust is LEFT even if it is isolated, so assume that it is.
         trust = self._agent.trust
         is_cut_off = may_act.may_be_cut_off(trust) or trust is Trust.LEFT
-        news = self._sightings.saw(event, self._now(), may_be_cut_off=is_cut_off)
+        news = self._history.saw(event, self._now(), may_be_cut_off=is_cut_off)
         return _members_of(event, news)
 
     def is_in_doubt(self, poll: Poll, claims: Callable[[MemberEvent | UserEvent], bool]) -> bool:
@@ -103,7 +105,7 @@ class Outlook:
         others = {member.name: member for member in event.members}
         own = others.pop(self._agent.name, None)
         if own is not None:
-            self._sightings.found(own, self._now())
+            self._history.found(own, self._now())
         before = {member.name: member for member in event.before}
         return MemberEvent.merged(event.kind, list(others.values()), before)
 

@@ -5,9 +5,9 @@ from collections.abc import Iterable, Iterator
 
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.base.text import cut, escape_line
+from serfd.plugin_host.dead_letters.listing import DeliveryRow
 from serfd.plugin_host.delivery.logbook import Logbook, id_of
 from serfd.plugin_host.delivery.outcome_lookup import DETAIL_MAX
-from serfd.plugin_host.triage.listing import DeliveryRow
 
 PAYLOAD_MAX = 256
 """The most characters of a payload that another member gets."""
