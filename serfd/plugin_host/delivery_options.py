@@ -1,7 +1,7 @@
 """`DeliveryOptions`: applies the options that change how a plugin gets its events.
 
-This is the only way into `durable/`, `once/`, `resync/` and `dead_letters/`, and it imports a folder only
-when it is needed. Without a `state_dir`, plugins get a plain `Mailbox`.
+This is the only way into `durable/`, `once/`, `resync/` and `dead_letters/`, and it imports a
+folder only when it is needed. Without a `state_dir`, plugins get a plain `Mailbox`.
 """
 
 import logging
@@ -222,5 +222,5 @@ def _catches_up(plugin: LoadedPlugin) -> bool:
     if plugin.options.resync_members is not None:
         return plugin.options.resync_members
     # Without a record on disk, Serf's handlers would gain nothing.
-    is_script = plugin.options.plugin == "script" and plugin.agent._state_root is not None
-    return is_script or not plugin.is_bundled
+    lacks_record = plugin.traits.runs_scripts and plugin.agent._state_root is None
+    return plugin.traits.takes_resync and not lacks_record

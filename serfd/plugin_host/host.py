@@ -85,8 +85,8 @@ class PluginHost:
         self._runners: dict[str, PluginRunner] = {}
         self._replaced: dict[str, PluginRunner] = {}
         """The plugins that a reload has replaced or removed, until they have stopped."""
-        self._removed_script_sections: dict[str, PluginRunner] = {}
-        """They stay listed after a reload, because their scripts may go on."""
+        self._removed: dict[str, PluginRunner] = {}
+        """The removed plugins that have run scripts. They stay listed while those go on."""
         self.queries = QueryRouter(agent, clock)
         self._reload_lock = DeferredLock()
         self.last_reload: list[PluginChange] = []
@@ -218,11 +218,7 @@ class PluginHost:
             raise CommandError("the plugin is stopping or being reloaded; try again")
         runners = [runner for name, runner in self._runners.items() if plugin in ("", name)]
         if not plugin:
-            runners += (
-                old
-                for old in self._removed_script_sections.values()
-                if old.deliveries.logbook.running()
-            )
+            runners += (old for old in self._removed.values() if old.deliveries.logbook.running())
         return list(map(self._options.command_for, runners))
 
     def outcomes(self, digest: bytes, name: str) -> list[PluginOutcome]:
@@ -354,12 +350,10 @@ class PluginHost:
         self._has_started = True
         leaving = [old for name, old in before.items() if after.get(name) is not old]
         self._replaced = {old.plugin.name: old for old in leaving}
-        self._removed_script_sections = {
-            name: old
-            for name, old in (self._removed_script_sections | before).items()
-            if name not in after and old.plugin.options.plugin == "script"
-        }
+        removed = {name: old for name, old in (self._removed | before).items() if name not in after}
+        self._removed = removed
         await self._drain_and_stop(leaving, self._hook_timeout)
+        self._removed = {name: old for name, old in removed.items() if old.deliveries.logbook.runs}
         self._replaced = {}
         self._options.reloaded(loaded)
         in_use = {id(runner.plugin.module) for runner in after.values()}

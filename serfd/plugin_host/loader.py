@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from msgspec.structs import astuple
+from msgspec import structs
 
 from serfd.agent.agent import Agent
 from serfd.base.errors import ConfigError, InvalidTable, SerfdError, UnavailableError
@@ -36,7 +36,7 @@ from serfd.plugin_host.loading.drop_ins import DropIns, Refusal, is_switched_off
 from serfd.plugin_host.loading.finding import Found, InstalledPlugin, Places, PluginFile, UnsafeFile
 from serfd.plugin_host.loading.options import PluginOptions, read_options, split_table
 from serfd.plugin_host.loading.tls_files import check_tls_files, names_tls_files
-from serfd.plugin_host.loading.webhook_table import is_in_order
+from serfd.plugin_host.loading.traits import declared_traits
 
 if TYPE_CHECKING:  # `plugin_host/child/` is imported only by a daemon that has such plugins
     from serfd.plugin_host.child.process import Spawn
@@ -49,8 +49,6 @@ LOAD_TIME = 30.0
 """The fewest seconds that a plugin gets for its import or `__init__`, without a `load_timeout`."""
 SCRIPT_PLUGIN = "script"
 """The plugin that Serf's `event_handlers` enable."""
-WEBHOOK_PLUGIN = "webhook"
-"""The plugin whose setting `in_order` gives it the option `once`; its key `once` is a setting."""
 
 log = logging.getLogger("serfd.hooks.loader")
 
@@ -314,24 +312,26 @@ class _Loader:
                 "durable",
             )
         found = await self._read(partial(self._enabled.find, name, options.plugin))
-        # The configuration's `own_process` and `resync_members` are defaults for all plugins that
-        # are not bundled. `read_options` later applies the plugin's own table.
+        # The configuration's `own_process` and `resync_members` are only defaults. `read_options`
+        # later applies the plugin's own table.
         resyncs = self._config.resync_members
-        if resyncs is False and options.plugin == SCRIPT_PLUGIN:
-            options = options._replace(resync_members=False)
-        if not found.is_bundled:
+        if isinstance(found, PluginFile) and found.is_bundled:
+            found = structs.replace(found, traits=declared_traits(found.path, table))
+            options = options._replace(
+                once=found.traits.needs_once,
+                resync_members=False if resyncs is False and found.traits.takes_resync else None,
+            )
+        else:
             options = options._replace(
                 own_process=self._config.own_process,
                 resync_members=resyncs if isinstance(resyncs, bool) else None,
             )
-        elif _is_on(table, "resync_members") and options.plugin != SCRIPT_PLUGIN:
+        if _is_on(table, "resync_members") and not found.traits.takes_resync:
             raise InvalidTable(
                 f"key 'resync_members' in [plugins.{name}]: of the bundled plugins, only "
-                f"{SCRIPT_PLUGIN} takes it; the others keep track of the members themselves",
+                "script takes it; the others keep track of the members themselves",
                 "resync_members",
             )
-        elif options.plugin == WEBHOOK_PLUGIN:
-            options = options._replace(once=is_in_order(table))
         return await self._check_found(_Wanted(found, table, options))
 
     async def _read(self, read: Callable[[], T]) -> T:
@@ -355,8 +355,7 @@ class _Loader:
             _Wanted(found, table, defaults._replace(own_process=guessed_own_process))
         )
         options = read_options(found.name, table, defaults, settings=prepared.setting_names)
-        takes_once = not found.is_bundled or options.plugin in (SCRIPT_PLUGIN, WEBHOOK_PLUGIN)
-        if options.once and not takes_once:
+        if options.once and not found.traits.has_handlers:
             raise InvalidTable(
                 f"key 'once' in [plugins.{found.name}]: the bundled plugin {options.plugin} must "
                 "see every event itself; remove the key",
@@ -476,7 +475,7 @@ def _tables(config: Config) -> dict[str, dict[str, Any]]:
         return config.plugins  # the check of its settings refuses it
     # `event_handlers` has plain strings. Swap each one from outside for the equal `OutsideText`
     # that the configuration keeps, so that errors do not quote it.
-    texts = outside_texts(*astuple(config))
+    texts = outside_texts(*structs.astuple(config))
     fetched: dict[str, str] = {text: text for text in texts if text.keys == ("event_handlers",)}
     handlers = [fetched.get(handler, handler) for handler in config.event_handlers]
     script = {**own, "handlers": [*handlers, *more]}

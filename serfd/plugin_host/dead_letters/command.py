@@ -24,7 +24,7 @@ from serfd.plugin_host.dead_letters.listing import (
 )
 from serfd.plugin_host.dead_letters.reminders import is_worth_a_retry, reminders_of
 from serfd.plugin_host.dead_letters.sharing import unfinished_rows
-from serfd.plugin_host.delivery.keeping import has_stand_ins, keeping_of
+from serfd.plugin_host.delivery.keeping import has_stand_ins
 from serfd.plugin_host.delivery.logbook import id_of, identity_of
 from serfd.plugin_host.delivery.logbook_entries import Logged, UnqueuedEvent
 from serfd.plugin_host.delivery.plugin_state import PluginState
@@ -74,9 +74,9 @@ class DeliveriesCommand:
 
     def unfinished(self, *, with_output: bool) -> Iterator[DeliveryRow]:
         """Yield the plugin's part of `serfctl deliveries -all`."""
-        # The keys also identify a copy of the plugin `script` that has another name.
-        runs_scripts = not self._plugin.table.keys().isdisjoint(("handlers", "handlers_dir"))
-        hides_output = (runs_scripts or self._plugin.options.plugin == "script") and not with_output
+        # The keys identify a user's copy of the plugin `script`.
+        has_scripts = not self._plugin.table.keys().isdisjoint(("handlers", "handlers_dir"))
+        hides_output = (has_scripts or self._plugin.traits.runs_scripts) and not with_output
         rows = self.rows(is_brief=True)
         return unfinished_rows(rows, self._view.logbook, hides_output=hides_output)
 
@@ -146,7 +146,7 @@ class DeliveriesCommand:
 
     def _has_waiting_post(self, wanted: str) -> bool:
         """Whether an id names a user event that a webhook without `once` keeps in its mailbox."""
-        if keeping_of(self._plugin).posted is None or has_stand_ins(self._plugin):
+        if self._plugin.traits.posted is None or has_stand_ins(self._plugin):
             return False
         queued = self._view.queued.values()
         return any(isinstance(event, UserEvent) and id_of(event) == wanted for event in queued)
@@ -161,7 +161,7 @@ class DeliveriesCommand:
             raise CommandError("it is already running or waiting")
         if isinstance(event, UnqueuedEvent) or hook_of(event) not in self._plugin.hooks:
             raise CommandError("the plugin has no hook that could get this event again")
-        if keeping_of(self._plugin).posted is not None and not isinstance(event, UserEvent):
+        if self._plugin.traits.posted is not None and not isinstance(event, UserEvent):
             raise CommandError("a webhook can post only user events again")
         if deliveries.makes_up_for(event):
             raise CommandError(_RESYNCED)

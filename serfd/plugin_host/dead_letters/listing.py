@@ -23,11 +23,7 @@ PAYLOAD_MAX = 1024
 NAMES_MAX = 64
 """The most members that the list names for one event."""
 
-# In these texts, {} stands for the plugin's name.
-_FOR_POSTS = "Retrying a user event needs once = true in [plugins.{}], without in_order = false"
-_ADVICE_IF_BLIND = {
-    "webhook": f"successful posts are not listed. {_FOR_POSTS}",
-}
+_REPEATS_ITSELF = "this plugin repeats and reports its failures itself; see serfctl plugins"
 
 
 class DeliveryRow(Struct):
@@ -67,9 +63,10 @@ def notes_of(
 ) -> Iterator[str]:
     """Yield a sentence about each thing that `rows_of` leaves out."""
     book = view.logbook
-    has_advice = plugin.options.plugin in _ADVICE_IF_BLIND
-    if book.is_fire_and_forget and (has_advice or not is_brief):
-        yield why_blind(plugin)
+    if book.is_fire_and_forget and plugin.traits.retry_advice:
+        yield f"successful posts are not listed. {plugin.traits.retry_advice.format(plugin.name)}"
+    elif book.is_fire_and_forget and not is_brief:
+        yield _REPEATS_ITSELF
     if plugin.options.resync_members and any(deliveries.errors):
         yield "resync_members repeats the changes of members that have failed; see serfctl status"
     more_failed = max(0, len(view.failed) - BRIEF_MAX)
@@ -81,17 +78,10 @@ def notes_of(
         yield f"{book.forgotten} older failures are no longer listed"
 
 
-def why_blind(plugin: LoadedPlugin) -> str:
-    """Return why a bundled plugin's events cannot be retried or skipped, and what allows that."""
-    otherwise = "this plugin repeats and reports its failures itself; see serfctl plugins"
-    return _ADVICE_IF_BLIND.get(plugin.options.plugin, otherwise).format(plugin.name)
-
-
 def why_refused(plugin: LoadedPlugin) -> str:
-    """Return `why_blind` as the answer to a retry or a skip."""
-    if plugin.options.plugin == "webhook":
-        return f"its failed posts cannot be retried or skipped. {_FOR_POSTS.format(plugin.name)}"
-    return why_blind(plugin)
+    """Return why a fire-and-forget plugin allows no retry or skip, and what would allow them."""
+    advice = plugin.traits.retry_advice.format(plugin.name)
+    return f"its failed posts cannot be retried or skipped. {advice}" if advice else _REPEATS_ITSELF
 
 
 def _ended_rows(

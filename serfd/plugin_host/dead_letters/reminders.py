@@ -43,8 +43,8 @@ def reminders_of(runner: PluginRunner, view: DeliveryView) -> Iterator[Reminder]
 
 def is_worth_a_retry(event: Logged, runner: PluginRunner, view: DeliveryView) -> bool:
     """Return whether a failed event can be retried, and nothing newer has made up for it."""
-    # An `UnqueuedEvent`, such as a query, was never queued, so it cannot be delivered again. Nor can an
-    # event for which the plugin no longer has a hook.
+    # A query, for example, cannot be delivered again. Nor can an event for which the plugin no
+    # longer has a hook.
     if isinstance(event, UnqueuedEvent) or hook_of(event) not in runner.plugin.hooks:
         return False
     if not view.logbook.may_change(event):

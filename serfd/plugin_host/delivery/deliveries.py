@@ -121,7 +121,7 @@ class Deliveries:
         self.has_given_up = False
         """Whether a stopping plugin's time for its waiting events is up, so it gets no more."""
         self._is_call_log_read = False
-        self.reports_outcomes = plugin.is_bundled
+        self._tracks_own_work = self.reports_outcomes = plugin.traits.tracks_own_work
         """Whether the plugin says itself what it has done, so its hook's return means nothing."""
         self.logbook.outcomes.has_declined = False
         self._keeping = keeping_of(plugin)
@@ -129,8 +129,8 @@ class Deliveries:
         """The key of the last postponed user event, if changes need not wait for it."""
         self._filters = {"*"} if self._keeping.posted is None else set(self._keeping.posted)
         """The events on which the plugin acts; see `note_filters`."""
-        self._listed_as_missed: list[UserEvent] | None = [] if plugin.is_bundled else None
-        """The events that were listed as missed before a bundled plugin has named its filters."""
+        self._listed_as_missed: list[UserEvent] | None = [] if self._tracks_own_work else None
+        """The events that were listed as missed before the plugin has named its filters."""
         self.attempt: Attempt | None = None
         """The last call for which the plugin has begun to run scripts; `ScriptLink` sets it."""
 
@@ -423,7 +423,7 @@ class Deliveries:
         return False
 
     def retry(self, event: Pending) -> None:
-        """Let a failed event wait again, behind all others, and end the backoff after failed calls."""
+        """Let a failed event wait again, behind all others, and end the backoff."""
         self.logbook.arrived(self.mailbox.next_key)
         failure = self.logbook.failure_of(event)
         self.mailbox.put_apart(event, failure.runs if failure else {})
@@ -603,7 +603,7 @@ class Deliveries:
         event = delivery.pending
         if type(event) is MemberEvent and hook_of(event) not in self._plugin.hooks:
             return  # it has only waited so that catching up learns of it in its turn
-        if self._plugin.is_bundled and ending == "handled" and self._had_no_handler(delivery):
+        if self._tracks_own_work and ending == "handled" and self._had_no_handler(delivery):
             self.logbook.had_no_handler(delivery.pending, delivery.key)
         else:
             self.logbook.end(delivery.pending, ending, delivery.key)
@@ -639,7 +639,7 @@ class Deliveries:
                 attempt.hook_error = f"interrupted: {attempt.hook_error}"
             self.logbook.call_failed(event, key, attempt.error)
             # A bundled plugin's process may end before any script. No success would unlist that.
-            has_begun = not self._plugin.is_bundled or attempt is self.attempt
+            has_begun = not self._tracks_own_work or attempt is self.attempt
             if is_repeated and has_begun and not self.has_given_up:
                 self.list_early(delivery, attempt.error)
         if delivery.is_skipped:
@@ -702,7 +702,7 @@ class Deliveries:
     def _is_hold_up(self, result: HookResult) -> bool:
         """Return whether a result is a postponement that becomes a problem if it lasts."""
         # Bundled plugins also postpone events while all is well, and report their own failures.
-        return result.retry_in is not None and not self._plugin.is_bundled
+        return result.retry_in is not None and not self._tracks_own_work
 
     def _drop(self, event: Pending, *, has_crashed: bool) -> None:
         """Give up an event that has failed for the last time."""

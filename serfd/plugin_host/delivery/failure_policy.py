@@ -1,4 +1,4 @@
-"""`FailurePolicy`: says when a plugin is failing, how long it backs off, and which event is repeated.
+"""`FailurePolicy`: says when a plugin is failing, how long it backs off, and what is repeated.
 
 The plugin's runner and its `Deliveries` pass in outcomes and the time; this class has no clock,
 timer or plugin of its own.
@@ -71,8 +71,8 @@ class FailurePolicy:
         self.queried_again_at = 0.0
         """The time until which the plugin gets no queries."""
         self.has_failures = False
-        """While this is false, `backoff` is 0 and `event_succeeded` changes nothing. So the events of
-        a healthy plugin need neither call."""
+        """While this is false, `backoff` is 0 and `event_succeeded` changes nothing. So a healthy
+        plugin's events need neither call."""
 
     @property
     def is_failing(self) -> bool:

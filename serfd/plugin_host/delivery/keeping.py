@@ -3,13 +3,8 @@
 from typing import NamedTuple
 
 from serfd.agent.mailbox import Lost, Pending
-from serfd.config.outside_types import typed
 from serfd.events import UserEvent
 from serfd.plugin_host.loading.building import LoadedPlugin
-from serfd.plugin_host.loading.webhook_table import user_filters
-
-WITH_HANDLERS = ("script", "webhook")
-"""The bundled plugins that have handlers. Others only pass events on, or start jobs."""
 
 
 class Keeping(NamedTuple):
@@ -51,18 +46,17 @@ class Keeping(NamedTuple):
 
 def keeping_of(plugin: LoadedPlugin) -> Keeping:
     """Return what a plugin's mailbox stores."""
-    is_script = plugin.is_bundled and plugin.options.plugin == "script"
-    guards_hook = handles_user_events(plugin) and not is_script
-    is_webhook = plugin.is_bundled and plugin.options.plugin == "webhook"
-    posted = user_filters(plugin.table) if is_webhook else None
+    runs_scripts = plugin.traits.runs_scripts
+    posted = plugin.traits.posted
+    guards_hook = handles_user_events(plugin) and not runs_scripts
     if plugin.options.durable is None:
         # A post may wait for a day, in which all the members that could stand in may restart.
-        is_in_order = is_webhook and plugin.options.once
+        is_in_order = plugin.traits.needs_once
         guards_hook &= not is_in_order  # `once` repeats a post that a crash has cut off
-        is_stored = is_script or is_in_order or (guards_hook and not has_stand_ins(plugin))
+        is_stored = runs_scripts or is_in_order or (guards_hook and not has_stand_ins(plugin))
         return Keeping(
             user_events=is_stored,
-            changes=is_script,
+            changes=runs_scripts,
             guards_hook=guards_hook,
             posted=posted,
             chosen_events=guards_hook and plugin.options.once,
@@ -82,31 +76,33 @@ def stores_failures(plugin: LoadedPlugin) -> bool:
     if plugin.options.event_retries:
         return True
     if plugin.options.durable is None:
-        return not plugin.is_bundled or keeping_of(plugin).user_events
+        return not plugin.traits.tracks_own_work or keeping_of(plugin).user_events
     return plugin.options.durable
 
 
 def handles_user_events(plugin: LoadedPlugin) -> bool:
     """Return whether a plugin does something for user events that must be done once."""
-    has_handlers = not plugin.is_bundled or plugin.options.plugin in WITH_HANDLERS
-    return has_handlers and "user_event" in plugin.hooks
+    return plugin.traits.has_handlers and "user_event" in plugin.hooks
 
 
 def has_stand_ins(plugin: LoadedPlugin) -> bool:
-    """Return whether one member's call stands for all. `webhook` has a `once` of its own."""
-    if plugin.options.once:
-        return True
-    return plugin.is_bundled and typed(plugin.table.get("once"), bool) is True
+    """Return whether one member's call stands for all."""
+    return plugin.options.once or plugin.traits.has_own_once
 
 
 def lets_changes_pass(plugin: LoadedPlugin) -> bool:
     """Return whether changes overtake a postponed user event, as one that awaits a receiver."""
-    is_webhook = plugin.is_bundled and plugin.options.plugin == "webhook"
-    return is_webhook and (plugin.options.once or not has_stand_ins(plugin))
+    traits = plugin.traits
+    return traits.posted is not None and (traits.needs_once or not traits.has_own_once)
 
 
 def repeats_cut_off(plugin: LoadedPlugin) -> bool:
     """Return whether a call is repeated after a reload or the end of its process has cut it off."""
     options = plugin.options
-    # A bundled plugin knows what an earlier attempt has left running.
-    return bool(options.durable or options.once or options.event_retries or plugin.is_bundled)
+    is_asked_for = options.durable or options.once or options.event_retries
+    return bool(is_asked_for or plugin.traits.tracks_own_work)
+
+
+def is_fire_and_forget(plugin: LoadedPlugin) -> bool:
+    """Return whether a plugin's hooks succeed whatever becomes of their events."""
+    return plugin.traits.tracks_own_work and not (plugin.options.once or plugin.traits.runs_scripts)

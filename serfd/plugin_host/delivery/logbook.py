@@ -244,7 +244,7 @@ class Logbook:
     def may_change(self, event: Logged) -> bool:
         """Return whether an operator may retry or skip a failed event.
 
-        A fire-and-forget plugin repeats its own failures, so only the events that it has not finished count.
+        A fire-and-forget plugin repeats its own failures, so only its unfinished events count.
         """
         failure = self.failure_of(event)
         return failure is not None and (not self.is_fire_and_forget or failure.cause != "failed")

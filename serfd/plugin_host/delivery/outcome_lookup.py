@@ -13,7 +13,7 @@ from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
 from serfd.base.text import cut, escape_line
 from serfd.events import UserEvent
 from serfd.plugin_host.delivery.deliveries import Deliveries
-from serfd.plugin_host.delivery.keeping import WITH_HANDLERS, has_stand_ins
+from serfd.plugin_host.delivery.keeping import has_stand_ins
 from serfd.plugin_host.delivery.logbook import Logbook, id_of
 from serfd.plugin_host.delivery.runner import PluginRunner
 from serfd.plugin_host.delivery.unfinished import Unfinished, unfinished
@@ -33,12 +33,9 @@ def outcome_in(
     plugin = runner.plugin
     if "user_event" not in plugin.hooks:
         return None
-    if plugin.is_bundled and plugin.options.plugin not in WITH_HANDLERS:
-        # The plugin `runner` starts a job for an event named `run`, and its result is not recorded
-        # here.
-        if plugin.options.plugin == "runner" and name == "run":
-            return PluginOutcome(plugin.name, OutcomeState.UNKNOWN, "for a job, use serfctl run")
-        return None
+    if not plugin.traits.has_handlers:
+        advice = plugin.traits.unknown_outcomes.get(name)
+        return PluginOutcome(plugin.name, OutcomeState.UNKNOWN, advice) if advice else None
     lookup = _Lookup(runner.deliveries.logbook, plugin.name, digest, once=has_stand_ins(plugin))
     entries = list(unfinished(runner.deliveries, plugin.agent.wall_clock()))
     return (

@@ -21,9 +21,10 @@ from serfd.base.metrics import Metrics
 from serfd.config.durations import Seconds
 from serfd.plugin_host.delivery.deliveries import Deliveries, DeliveryParts
 from serfd.plugin_host.delivery.failure_policy import BACKOFF, FailurePolicy
+from serfd.plugin_host.delivery.keeping import is_fire_and_forget
 from serfd.plugin_host.delivery.logbook import Logbook
 from serfd.plugin_host.delivery.plugin_state import NEXT, RUNNING, SHOWN, PluginState
-from serfd.plugin_host.delivery.script_link import ScriptLink, is_fire_and_forget
+from serfd.plugin_host.delivery.script_link import ScriptLink
 from serfd.plugin_host.hook_caller import HookCaller, Runtime
 from serfd.plugin_host.hook_calls import START, STOP, HookCall, HookResult, Outcome, Tally
 from serfd.plugin_host.loading.building import LoadedPlugin

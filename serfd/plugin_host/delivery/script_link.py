@@ -30,13 +30,7 @@ from serfd.plugin_host.delivery.script_runs import (
     with_exit_file,
 )
 from serfd.plugin_host.hook_calls import call_for
-from serfd.plugin_host.loading.building import LoadedPlugin
 from serfd.system.subprocesses.process import ProcessResult
-
-
-def is_fire_and_forget(plugin: LoadedPlugin) -> bool:
-    """Return whether a plugin's hooks succeed whatever becomes of their events."""
-    return plugin.is_bundled and not plugin.options.once and plugin.options.plugin != "script"
 
 
 class ScriptLink:

@@ -33,6 +33,7 @@ from serfd.plugin_host.loading.finding import Found, InstalledPlugin, PluginFile
 from serfd.plugin_host.loading.hooks import Hook, hooks_of, new_manager
 from serfd.plugin_host.loading.options import PluginOptions, read_options
 from serfd.plugin_host.loading.tls_files import check_tls_files
+from serfd.plugin_host.loading.traits import Traits
 from serfd.system.logs.setup import collect_all_fields
 
 FIRST_TAGS = "first_tags"
@@ -99,6 +100,11 @@ class LoadedPlugin:
     """Its own process, which then has the real settings, definition, instance and hooks."""
     keeps_in_step: bool = False
     """Whether its `__init__` has called `keep_in_step`."""
+
+    @property
+    def traits(self) -> Traits:
+        """How it works, as far as the host must allow for that."""
+        return self.found.traits
 
     @property
     def durable(self) -> bool:

@@ -39,6 +39,7 @@ from serfd.plugin_host.loading.plugin_folders import (
     libraries_hash,
     stamps_of,
 )
+from serfd.plugin_host.loading.traits import ORDINARY, Traits
 
 if TYPE_CHECKING:
     from importlib.metadata import EntryPoint
@@ -83,6 +84,8 @@ class PluginFile(Struct, frozen=True):
     """Whether the plugin comes with serfd."""
     is_drop_in: bool = False
     """Whether the plugin was found in `drop_in_dir`."""
+    traits: Traits = ORDINARY
+    """The loader replaces those of a bundled plugin by what it declares."""
 
     @property
     def file(self) -> Path:
@@ -150,6 +153,7 @@ class InstalledPlugin(Struct, frozen=True):
     path = None
     is_bundled = False
     is_drop_in = False
+    traits = ORDINARY
 
     @classmethod
     def of(cls, name: str, entry_point: "EntryPoint") -> "InstalledPlugin":

@@ -8,15 +8,11 @@ Terms:
 
 - An *item* is a user event, or one member's part of a member event. Its *subject* is a hash of what
   it is about, such as n3's presence. Its *digest* also covers what has happened.
-- A *receipt* is an item with the number of the call that has handled it. Until it has one, or turns
-  out to need no call, an item is *open*. An operator's skip makes a receipt without a call.
-- A *poll* is one round of questions to the other members: a *claim* if this member wants to call
-  its hook, and a *check* if it only wants to know the outcome.
-- *Heirs* are the members that would take over the events that wait here: they have the plugin, and
-  have not declined.
-- Of coalescing user events with one name, the newest *replaces* the older ones, which *borrow* its
-  receipt. An event is *replaceable* if a node was still coalescing it when it stopped, and has read
-  it back from disk.
+- A *receipt* is an item with the number of the call or skip that has ended it; others are *open*.
+- A *poll* is one round of questions: a *claim* before a call, or a *check* of the outcome.
+- *Heirs* are the members that would take over the events that wait here.
+- The newest coalescing event of a name *replaces* the older ones, which *borrow* its receipt. An
+  event is *replaceable* if a stop came while it was being coalesced.
 
 | module | job |
 |---|---|

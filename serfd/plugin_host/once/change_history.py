@@ -1,4 +1,4 @@
-"""`ChangeHistory`: the changes of members that this node has seen, and from when to when each was true.
+"""`ChangeHistory`: the changes of members that this node has seen, and when each was true.
 
 A claim names a change and says how long ago the claimant saw it. `Ledger` decides from the times
 kept here. No call is needed if:

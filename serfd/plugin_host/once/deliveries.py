@@ -137,7 +137,7 @@ class OnceDeliveries(Deliveries):
     def hurry(self, *, is_due: bool) -> None:
         """Attempt the oldest event sooner, because another member may be waiting for it.
 
-        This ends a backoff, but neither the pause before a failed event is repeated nor one that the
+        This ends a backoff, but neither the pause before a failed event's repeat nor one that the
         hook has asked for. The pause after `LATER` ends only if the gate says that the event
         `is_due`; otherwise this member would race one that is ahead of it. With `is_due`, a poll
         that is under way may get outdated answers, so `_handled` lets no pause follow it.

@@ -41,7 +41,7 @@ class Stored(Struct, frozen=True):
     is_complete: bool = True
     """Whether the daemon stopped cleanly. False while it runs, so that a crash leaves it false.
 
-    It also stays false if the daemon stops before `AbsentMembers` has reported the members that did not
+    It also stays false if the daemon stops before `AbsentMembers` has reported those that did not
     return after a power cut, so that the next daemon reports them."""
 
 

@@ -17,14 +17,9 @@ Terms:
 
 - A *state* of a member is its address and, for a plugin with `member_update`, its tags and
   services. A *place* is a member's name with one address.
-- The plugin *may hold* a state from the first call that has it until a call takes it away.
-- An *end* is a `member_leave` or `member_failed`. A place is *owed* one if the plugin has yet to
-  drop it.
-- A *real* event comes from the mailbox; all others are *made up* here. The kinds of events that are
-  made up for are *followed*, under a *key*: the member's name for an update, and otherwise its
-  place.
+- An *end* is a `member_leave` or `member_failed`.
+- A *real* event comes from the mailbox; all others are *made up* here, for the *followed* kinds.
+  Their *key* is the member's name for an update, and otherwise its place.
 - A member is *in question* while the plugin may be wrong about it, and otherwise *settled*.
-- A *fallback* puts a member back on the plugin's list while its real update keeps failing: an update
-  from its present state to itself, and then a join.
 - A *pager* is a plugin with a hook for ends but none for joins, so it keeps no list.
 """

@@ -323,7 +323,7 @@ class Resync:
         return None
 
     def is_fallback(self, event: MemberEvent) -> bool:
-        """Return whether a made-up event is from `FallbackJoins`, and so makes up for no failure."""
+        """Return whether a made-up event is a fallback, and so makes up for no failure."""
         return event is self._fallbacks.latest
 
     def hook_begins(self, event: MemberEvent, *, is_made_up: bool) -> None:
