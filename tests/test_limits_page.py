@@ -1,4 +1,4 @@
-"""docs/reference/limits.md says what the code says."""
+"""The tables of limits and of internal bounds say what the code says."""
 
 import re
 from importlib import import_module
@@ -9,13 +9,16 @@ import pytest
 from tests.end_to_end import storm
 
 ROOT = Path(__file__).parents[1]
-PAGE = (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")
-ROWS = re.findall(r"^\| .+ \| ([\d,.]+)( \w+)? \| `([\w.]+)\.(\w+)` \|$", PAGE, re.MULTILINE)
+PAGES = "".join(
+    (ROOT / "docs" / page).read_text(encoding="utf-8")
+    for page in ("reference/limits.md", "internals/bounds.md")
+)
+ROWS = re.findall(r"^\| .+ \| ([\d,.]+)( \w+)? \| `([\w.]+)\.(\w+)` \|$", PAGES, re.MULTILINE)
 UNITS = {"": 1, " s": 1, " KiB": 1 << 10, " MiB": 1 << 20}
 
 
 def test_every_row_of_the_tables_is_read() -> None:
-    assert len(re.findall(r"^\| .+ \| `", PAGE, re.MULTILINE)) == len(ROWS) > 10
+    assert len(re.findall(r"^\| .+ \| `", PAGES, re.MULTILINE)) == len(ROWS) > 10
 
 
 @pytest.mark.parametrize(("number", "unit", "module", "name"), ROWS, ids=[r[3] for r in ROWS])
