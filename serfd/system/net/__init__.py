@@ -8,5 +8,4 @@ Words:
     command  an input whose result comes later, in the effect `Finish`
     driver   passes inputs to the node, and carries out its effects
     stream   one TCP connection. Its *link* is Twisted's protocol object for it.
-    turn     one iteration of the reactor
 """

@@ -3,7 +3,6 @@
 The driver needs only one timer, which it moves to the node's next due time after each input.
 """
 
-import math
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Protocol
@@ -42,20 +41,6 @@ def repeat(clock: Any, interval: float, function: Callable[[], object]) -> "Defe
     return Deferred.fromCoroutine(loop())
 
 
-class Deadline:
-    """The reactor calls `function` at the time `at`.
-
-    Assign to `at` to move the call; infinity cancels it. Moving one of Twisted's own calls would
-    reorder a heap, and every heartbeat moves the driver's alarm.
-    """
-
-    __slots__ = ("at", "function")
-
-    def __init__(self, function: Callable[[], None]) -> None:
-        self.at = math.inf
-        self.function = function
-
-
 class Alarm:
     """One timer, which is set again and again."""
 
@@ -65,10 +50,6 @@ class Alarm:
         self._ring = ring
         self._due = 0.0
         self._call: IDelayedCall | None = None
-        self._lent_deadline: Deadline | None = None
-        """Cheaper than a delayed call. serfd's own reactor lends it to one alarm."""
-        if hasattr(clock, "lend_deadline"):
-            self._lent_deadline = clock.lend_deadline(self._reached)
         self._is_deferred_after_stall = False
 
     def set(self, due: float) -> None:
@@ -76,9 +57,6 @@ class Alarm:
         if self._is_deferred_after_stall or (due == self._due and self._call is not None):
             return
         self._due = due
-        if self._lent_deadline is not None:
-            self._lent_deadline.at = due
-            return
         delay = max(0.0, due - self._clock.seconds())
         if self._call is not None:
             self._call.reset(delay)
@@ -87,8 +65,6 @@ class Alarm:
 
     def cancel(self) -> None:
         """Do not ring."""
-        if self._lent_deadline is not None:
-            self._lent_deadline.at = math.inf
         if self._call is not None:
             self._call.cancel()
             self._call = None
@@ -98,7 +74,7 @@ class Alarm:
             self._ring_now()
             return
         # Twisted runs due timers before it reads sockets. After a stall, the ack of a probe may
-        # still be in the socket: wait one turn, so that it is read before the probe fails.
+        # still be in the socket: wait one iteration, so that it is read before the probe fails.
         self._is_deferred_after_stall = True
         self._call = self._clock.callLater(0, self._ring_now)
 

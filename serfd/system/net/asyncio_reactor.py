@@ -7,8 +7,8 @@ from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.error import ConnectionLost
 from twisted.python.failure import Failure
 
-from serfd.system.net.reactor import seconds_since_boot
 from serfd.system.net.system_resolver import SystemResolver
+from serfd.system.net.wall_clock import seconds_since_boot
 
 
 class AsyncioReactor(AsyncioSelectorReactor):
@@ -34,10 +34,10 @@ class AsyncioReactor(AsyncioSelectorReactor):
         """Do nothing: threads wake the loop themselves."""
 
     def _onTimer(self) -> None:
-        # After a stall, the node's timer (`Alarm`) waits one more turn of the reactor, so that the
-        # packets that have arrived meanwhile are read before timeouts fire. uvloop runs due timers,
-        # and the timers that these set, before it reads sockets again. So the reactor's timers run
-        # from `call_soon`, or that extra turn would read no packets.
+        # After a stall, the node's timer (`Alarm`) waits one more iteration, so that the packets
+        # that have arrived meanwhile are read before timeouts fire. uvloop runs due timers, and the
+        # timers that these set, before it reads sockets again. So the reactor's timers run from
+        # `call_soon`, or that extra iteration would read no packets.
         self._loop.call_soon(super()._onTimer)
 
     def close(self) -> None:

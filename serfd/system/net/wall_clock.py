@@ -10,8 +10,9 @@ STEP_MIN = 2.0
 """Seconds by which the clock must jump to be logged; a leap second is less."""
 
 _log = logging.getLogger("serfd.agent")
-_seconds_since_boot = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
-"""This clock runs during a suspend too, so that waking up is no step."""
+
+seconds_since_boot = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+"""Return monotonic seconds. Unlike `time.monotonic`, this clock also runs during a suspend."""
 
 
 class WallClock:
@@ -20,7 +21,7 @@ class WallClock:
     def __init__(
         self,
         date: Callable[[], float] = time.time,  # noqa: TID251 - a date, not a duration
-        elapsed: Callable[[], float] = _seconds_since_boot,
+        elapsed: Callable[[], float] = seconds_since_boot,
     ) -> None:
         """`date` returns the seconds since 1970; nobody can set the clock that `elapsed` reads."""
         self._date = date

@@ -54,22 +54,3 @@ def test_a_cancelled_alarm_does_not_ring(rung: Rung) -> None:
     rung.alarm.cancel()
     rung.clock.advance(1)
     assert rung.times == []
-
-
-def test_alarms_with_and_without_the_deadline_of_the_reactor_behave_alike(
-    reactor: Any, run_until: Any
-) -> None:
-    rings: list[str] = []
-    first = Alarm(reactor, lambda: rings.append("first"))
-    second = Alarm(reactor, lambda: rings.append("second"))
-    first.set(reactor.seconds() + 50)
-    assert not reactor.getDelayedCalls()
-    assert 40 < reactor.timeout() <= 50
-    first.cancel()
-    assert reactor.timeout() is None
-    for alarm in first, second:
-        alarm.set(reactor.seconds() + 50)
-        alarm.set(reactor.seconds())
-    run_until(lambda: len(rings) == 2)
-    reactor.iterate(0)
-    assert sorted(rings) == ["first", "second"]

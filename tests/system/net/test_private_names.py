@@ -2,36 +2,17 @@
 
 import os
 import signal
-import socket
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.process import Process, reapAllProcesses
-from twisted.internet.protocol import Factory, Protocol
 
-from serfd.system.net.reactor import PRIVATE_NAMES
 from serfd.system.subprocesses.process import run_process
 
 
-def test_the_installed_twisted_has_them_all(reactor):
-    assert set(PRIVATE_NAMES) <= set(dir(reactor))
+def test_the_installed_twisted_has_them_all():
     assert hasattr(Process, "_fork")
     assert hasattr(AsyncioSelectorReactor, "_onTimer")
     assert "_timerHandle" in AsyncioSelectorReactor.__init__.__code__.co_names
-
-
-def test_the_reactor_acts_like_twisteds_if_a_name_is_gone(monkeypatch, request):
-    monkeypatch.setattr("serfd.system.net.reactor.PRIVATE_NAMES", ("_renamed",))
-    reactor = request.getfixturevalue("reactor")
-    ours, peer = socket.socketpair()
-    with ours, peer:
-        factory = Factory.forProtocol(Protocol)
-        transport = reactor.adoptStreamConnection(ours.fileno(), ours.family, factory)
-        transport.write(b"reply")
-        assert transport in reactor.getWriters()
-        reactor.iterate(0)
-        assert peer.recv(9) == b"reply"
-    reactor.callLater(5, print)
-    assert 0 < reactor.timeout() <= 5
 
 
 def test_a_program_without_a_group_of_its_own_still_times_out(monkeypatch, reactor, run_until):

@@ -1,18 +1,19 @@
 """The reactor's clock, which does not follow changes of the wall clock, and when it writes."""
 
 import socket
+import sys
 import time
 from contextlib import suppress
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 
-from serfd.system.net.reactor import BorrowedReactor, seconds_since_boot
+from serfd.system.net.reactor import WAIT_MAX, BorrowedReactor
 from serfd.system.net.system_resolver import SystemResolver
+from serfd.system.net.wall_clock import seconds_since_boot
 
 
 @pytest.fixture
@@ -49,19 +50,9 @@ def test_a_step_of_the_wall_clock_fires_no_call(reactor, monkeypatch):
     assert 3590 < call.getTime() - seconds_since_boot() <= 3600
 
 
-def test_a_cancelled_or_postponed_call_does_not_wake_the_reactor(reactor):
-    fired: list[int] = []
-    calls = [reactor.callLater(1, fired.append, number) for number in range(3)]
-    assert reactor.timeout() <= 1
-    calls[0].reset(100)
-    calls[1].cancel()
-    calls[2].reset(50)
-    assert 49 < reactor.timeout() <= 50
-    calls[2].reset(0)
-    reactor.iterate(0)
-    assert fired == [2]
-    calls[0].cancel()
-    assert reactor.timeout() is None or reactor.timeout() > 100
+def test_a_distant_call_does_not_ask_for_a_longer_wait_than_epoll_allows(reactor):
+    reactor.callLater(100 * 86_400, print)
+    assert reactor.timeout() == WAIT_MAX
 
 
 def test_a_reactor_that_follows_the_wall_clock_is_given_the_steady_one(reactor, monkeypatch):
@@ -118,18 +109,24 @@ def test_a_closed_transport_is_not_written_to(reactor, connected):
         assert peer.recv(100) == b""
 
 
-def test_an_error_in_an_iteration_does_not_end_the_main_loop(reactor, monkeypatch):
-    def poll(delay, events):
-        reactor.callLater(0, reactor.crash)
-        if not errors:
-            raise ValueError
-        return []
+def test_a_transport_that_is_to_close_does_so_after_its_last_write(reactor, connected):
+    transport, peer = connected
+    transport.write(b"reply")
+    transport.loseConnection()
+    reactor.runUntilCurrent()
+    assert (peer.recv(100), peer.recv(100)) == (b"reply", b"")
 
+
+def test_a_transport_whose_write_raises_is_closed(reactor, connected, monkeypatch):
+    transport, peer = connected
     errors = []
-    monkeypatch.setattr("twisted.python.log.err", lambda _, why: errors.append(why))
-    monkeypatch.setattr(reactor, "_poller", Mock(wraps=reactor._poller, poll=poll))
-    reactor.run(installSignalHandlers=False)
-    assert errors == ["Unexpected error in main loop"]
+    monkeypatch.setattr("twisted.python.log.err", lambda: errors.append(sys.exception()))
+    monkeypatch.setattr(transport, "writeSomeData", lambda data: 1 / 0)
+    transport.write(b"reply")
+    reactor.runUntilCurrent()
+    assert [type(error) for error in errors] == [ZeroDivisionError]
+    assert peer.recv(100) == b""
+    assert transport not in reactor.getReaders()
 
 
 def test_a_transport_that_has_yet_to_write_keeps_the_reactor_from_waiting(reactor, connected):
