@@ -212,7 +212,7 @@ def test_a_daemon_imports_what_runs_plugins_only_with_its_first_plugin(agents, t
     def imported():
         lines = (line for line in agent.log().splitlines() if line.startswith("import time:"))
         names = {line.rpartition("|")[2].strip() for line in lines}
-        return {it for it in names if it.startswith(for_plugins) or it in ("html", "pickle")}
+        return {it for it in names if it.startswith(for_plugins)}
 
     for_plugins = (
         "pluggy",

@@ -1,8 +1,9 @@
-"""Puts off what Twisted and asyncio import for TLS, HTML and pickle until it is used.
+"""Puts off what Twisted and asyncio import for TLS until it is used.
 
-That saves 5 MB, or 19 MB if pyOpenSSL is installed. A stand-in imports its module at the first use,
-so TLS works in every plugin, and a library that needs more of a module than expected gets it. Only
-private names of Twisted and asyncio keep a stand-in; whoever imports a module gets the real one.
+A bare daemon takes 37 MiB. `ssl` would add 4.5 MiB to that, `http.cookiejar`, which imports it, 2.5
+more, and pyOpenSSL 14 more. A stand-in imports its module at the first use, so TLS works in every
+plugin, and a library that needs more of a module than expected gets it. Only private names of
+Twisted and asyncio keep a stand-in; whoever imports a module gets the real one.
 """
 
 import gc
@@ -21,7 +22,7 @@ _SSL_AGAIN = ("SSLWantReadError", "SSLSyscallError")
 @contextmanager
 def lean_imports() -> Iterator[None]:
     """Import Twisted's reactor with stand-ins; the block imports the rest of the program."""
-    stand_ins = [_StandIn("http.cookiejar"), _StandIn("pickle"), _Html("html")]
+    stand_ins = [_StandIn("http.cookiejar")]
     if find_spec("_ssl"):
         stand_ins.append(_Ssl("ssl"))
     if find_spec("OpenSSL"):
@@ -68,15 +69,8 @@ class _StandIn(ModuleType):
         return getattr(self.real(), name)
 
 
-class _Html(_StandIn):
-    """Lets `from html import escape` succeed without importing the module."""
-
-    def escape(self, *args: Any, **kwargs: Any) -> Any:
-        return self.real().escape(*args, **kwargs)
-
-
 class _TwistedTls(_StandIn):
-    """Does the same for the name that Twisted imports from its TLS module."""
+    """Lets Twisted import a name from its TLS module without importing the module."""
 
     def TLSMemoryBIOFactory(self, *args: Any, **kwargs: Any) -> Any:
         return self.real().TLSMemoryBIOFactory(*args, **kwargs)

@@ -11,20 +11,17 @@ from serfd.system.net.lazy_imports import lean_imports
 
 with lean_imports():
     import serfd.daemon.service
-assert not {"ssl", "OpenSSL", "http.cookiejar", "html", "pickle"} & sys.modules.keys()
+assert not {"ssl", "OpenSSL", "http.cookiejar"} & sys.modules.keys()
 
 import http.cookiejar, ssl
 from asyncio.sslproto import SSLAgainErrors
 from twisted.internet import interfaces, posixbase, ssl as twisted_ssl
 from twisted.protocols import tls
-from twisted.python import compat, reflect
 from twisted.python.compat import cookielib
 
 assert SSLAgainErrors == (ssl.SSLWantReadError, ssl.SSLSyscallError)
 for module in ssl, twisted_ssl, tls, http.cookiejar:
     assert not type(module).__module__.startswith("serfd")
-assert compat.escape("<") == "&lt;"
-assert reflect.fullFuncName(reflect.qual) == "twisted.python.reflect.qual"
 assert cookielib.CookieJar is http.cookiejar.CookieJar
 assert cookielib.__file__ == http.cookiejar.__file__
 assert interfaces.IReactorSSL.implementedBy(posixbase.PosixReactorBase)
