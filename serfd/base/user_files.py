@@ -11,6 +11,7 @@ VALUES_MAX = 2_000_000
 """The most values in a configuration file: more than the addresses that fit into the largest
 one."""
 
+# `json.detect_encoding` would guess if there is no mark, and its import takes serfctl 10 ms.
 # UTF-32 comes first, because its little-endian mark starts with that of UTF-16.
 _MARKS = {
     codecs.BOM_UTF32_LE: "UTF-32-LE",

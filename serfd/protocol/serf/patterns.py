@@ -1,7 +1,8 @@
 """Go's regular expressions, in linear time and bounded memory (spec/serf 11, spec/rpc 4).
 
 Patterns, such as a query's filters on tags, may come from the network. RE2 matches them if it is
-installed, and otherwise Rust's engine (`rust_regex`).
+installed, and otherwise Rust's engine (`rust_regex`). Only the latter installs everywhere, but its
+first pattern adds 9 MiB to a daemon instead of 2.5, and it allows about half as many repetitions.
 """
 
 import re
