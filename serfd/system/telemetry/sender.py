@@ -42,13 +42,12 @@ class Telemetry:
         self._loop = LoopingCall(self._flush_due)
         self._limited_log = LimitedLog(_log, rate=0.1)
         self._loop.clock = reactor
-        self._running: Deferred[Any]
 
     def start(self) -> None:
         """Start sending; the first lines include what was counted before."""
         self._metrics.keep_raw()
         self._pauses.start()
-        self._running = self._loop.start(FLUSH_INTERVAL)
+        _ = self._loop.start(FLUSH_INTERVAL)
 
     def stop(self) -> "Deferred[Any]":
         """Send the rest. Fires when the sinks have sent it."""

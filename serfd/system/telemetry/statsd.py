@@ -33,7 +33,6 @@ class Statsd:
         self._target: Address | None = None
         self._socket: socket.socket | None = None
         self._look_up_due = 0.0
-        self._looking_up: Deferred[None]
         self._is_stopped = False
 
     def send(self, lines: Sequence[bytes]) -> None:
@@ -41,7 +40,7 @@ class Statsd:
         self._waiting.add(lines)
         if self._reactor.seconds() >= self._look_up_due:
             self._look_up_due = inf  # no second lookup while this one runs
-            self._looking_up = Deferred.fromCoroutine(self._look_up()).addErrback(self._failed)
+            _ = Deferred.fromCoroutine(self._look_up()).addErrback(self._failed)
         self._send_waiting()
 
     def stop(self) -> "Deferred[None]":

@@ -1,11 +1,14 @@
 """Sends metrics to a statsite server over TCP."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.error import ConnectError
 from twisted.internet.interfaces import IPushProducer
-from twisted.internet.protocol import ClientFactory, Protocol, connectionDone
+from twisted.internet.protocol import ClientCreator, Protocol, connectionDone
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -13,7 +16,6 @@ from serfd.base.limits import Backoff
 from serfd.base.metrics import Metrics
 from serfd.config.settings import METRICS_PORT
 from serfd.system.net.resolve import resolve
-from serfd.system.net.timer import Timer
 from serfd.system.telemetry.sinks import RETRY_MAX, LineBuffer, OutageLog, Reactor
 
 RETRY: Final = Backoff(first=1.0, longest=RETRY_MAX)
@@ -22,14 +24,11 @@ CONNECT_TIME_MAX: Final = 10.0
 """Seconds that opening a connection may take."""
 
 
-@implementer(IPushProducer)
 class Statsite:
     """A statsite server. If the connection is lost, it is opened again until `stop`.
 
     Twisted's ClientService would do that too, but it imports Twisted's endpoints, and these import
     pyOpenSSL where that is installed: 19 MB.
-
-    As the producer of its connection, a Statsite writes only while the transport has room.
     """
 
     def __init__(self, address: str, metrics: Metrics, reactor: Reactor) -> None:
@@ -38,128 +37,93 @@ class Statsite:
         self._reactor = reactor
         self._waiting = LineBuffer(metrics, "agent.statsite.dropped")
         self._outage = OutageLog(f"statsite at {address}")
-        # While none of these three is set, `send` makes the first attempt.
         self._connection: _Connection | None = None
-        self._connecting: Deferred[None] | None = None
-        self._next_attempt = Timer(reactor, self._attempt)
-        self._connector: Any = None
-        self._failures = 0
-        """Attempts that failed since the last connection."""
-        self._is_full = False
-        self._stopped: Deferred[None] | None = None
+        self._running: Deferred[None] | None = None
+        """Keeps the connection open, from the first `send` on."""
+        self._is_stopped = False
 
     def send(self, lines: Sequence[bytes]) -> None:
         """Write the lines as soon as there is a connection with room for them."""
         self._waiting.add(lines)
-        if not (self._connection or self._connecting or self._next_attempt.is_set or self._stopped):
-            self._attempt()
-        self._write_waiting()
+        if self._connection is not None:
+            self._connection.write_waiting()
+        elif self._running is None and not self._is_stopped:
+            self._running = Deferred.fromCoroutine(self._keep_connected())
 
     def stop(self) -> "Deferred[None]":
         """Close the connection. Fires when what was written is sent, or the connection is lost."""
-        self._stopped = Deferred()
-        self._next_attempt.cancel()
-        if self._connection is not None:
-            self._connection.close()
+        self._is_stopped = True
+        if self._running is None:
+            return succeed(None)
+        if self._connection is None:
+            self._running.cancel()
         else:
-            if self._connector is not None:
-                self._connector.disconnect()
-            self._stopped.callback(None)
-        return self._stopped
+            self._connection.close()
+        return self._running
 
-    # Called by the connection.
+    async def _keep_connected(self) -> None:
+        failures = 0
+        with suppress(CancelledError):
+            while True:
+                try:
+                    connection = await self._connect(failures)
+                except (ValueError, ConnectError) as error:
+                    why = str(error)
+                else:
+                    failures = 0
+                    self._outage.succeeded()
+                    self._connection = connection
+                    connection.write_waiting()
+                    why = await connection.lost
+                    self._connection = None
+                if self._is_stopped:
+                    return
+                self._outage.failed(why)
+                failures += 1
+                await deferLater(self._reactor, RETRY.pause(failures))
 
-    def connected(self, connection: "_Connection") -> None:
-        """The connection is open."""
-        self._connection = connection
-        self._connecting = None
-        self._failures = 0
-        self._is_full = False
-        self._outage.succeeded()
-        self._write_waiting()
-
-    def disconnected(self, why: str) -> None:
-        """The connection was lost or could not be opened."""
-        self._connection = self._connector = self._connecting = None
-        if self._stopped is not None:
-            if not self._stopped.called:
-                self._stopped.callback(None)
-            return
-        self._outage.failed(why)
-        self._failures += 1
-        self._next_attempt.set(RETRY.pause(self._failures))
-
-    def pauseProducing(self) -> None:
-        """The transport's buffer is full."""
-        self._is_full = True
-
-    def resumeProducing(self) -> None:
-        """The transport's buffer is empty again."""
-        self._is_full = False
-        self._write_waiting()
-
-    def stopProducing(self) -> None:
-        """The transport is closed; `disconnected` follows."""
-
-    # Steps.
-
-    def _attempt(self) -> None:
-        self._connecting = Deferred.fromCoroutine(self._connect()).addErrback(self._not_found)
-
-    async def _connect(self) -> None:
+    async def _connect(self, failures: int) -> "_Connection":
         found = await resolve(self._reactor, self._address, default_port=METRICS_PORT)
-        if self._stopped is None:
-            # Each failure makes the next attempt go to the next address.
-            to = found[self._failures % len(found)]
-            self._connector = self._reactor.connectTCP(
-                to.host, to.port, _ConnectionFactory(self), timeout=CONNECT_TIME_MAX
-            )
-
-    def _not_found(self, failure: Failure) -> None:
-        failure.trap(ValueError)
-        self.disconnected(failure.getErrorMessage())
-
-    def _write_waiting(self) -> None:
-        if self._connection is not None and not self._is_full:
-            self._connection.write(b"".join(self._waiting.take()))
+        to = found[failures % len(found)]  # after each failure, the next address
+        creator = ClientCreator(self._reactor, _Connection, self._waiting)
+        connection: _Connection = await creator.connectTCP(*to, CONNECT_TIME_MAX)
+        return connection
 
 
+@implementer(IPushProducer)
 class _Connection(Protocol):
-    """One connection to statsite, which never sends anything."""
+    """One connection to statsite. As its transport's producer, it writes while there is room."""
 
     transport: Any  # ITCPTransport and IConsumer
 
-    def __init__(self, owner: Statsite) -> None:
-        self._owner = owner
+    def __init__(self, waiting: LineBuffer) -> None:
+        self._waiting = waiting
+        self._is_full = False
+        self.lost: Deferred[str] = Deferred()
+        """Fires with the reason."""
 
-    def connectionMade(self) -> None:
-        self.transport.setTcpKeepAlive(True)
-        self.transport.registerProducer(self._owner, streaming=True)
-        self._owner.connected(self)
-
-    def write(self, data: bytes) -> None:
-        if data:
-            self.transport.write(data)
+    def write_waiting(self) -> None:
+        if not self._is_full:
+            self.transport.write(b"".join(self._waiting.take()))
 
     def close(self) -> None:
         """Close the connection after everything written has been sent."""
         self.transport.unregisterProducer()
         self.transport.loseConnection()
 
+    def connectionMade(self) -> None:
+        self.transport.setTcpKeepAlive(True)
+        self.transport.registerProducer(self, streaming=True)
+
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._owner.disconnected(reason.getErrorMessage())
+        self.lost.callback(reason.getErrorMessage())
 
+    def pauseProducing(self) -> None:
+        self._is_full = True
 
-class _ConnectionFactory(ClientFactory):
-    """Opens one connection."""
+    def resumeProducing(self) -> None:
+        self._is_full = False
+        self.write_waiting()
 
-    noisy = False
-
-    def __init__(self, owner: Statsite) -> None:
-        self._owner = owner
-
-    def buildProtocol(self, addr: object) -> _Connection:
-        return _Connection(self._owner)
-
-    def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
-        self._owner.disconnected(reason.getErrorMessage())
+    def stopProducing(self) -> None:
+        """Do nothing: `connectionLost` follows."""

@@ -153,10 +153,10 @@ def test_a_statsite_that_does_not_read_costs_bounded_memory(
 
 
 class Connector:
-    """The connector of an attempt that has failed."""
+    """The connector of an attempt that is about to be refused."""
 
-    def disconnect(self) -> None:
-        pass
+    def __init__(self, refusal: Any) -> None:
+        self.disconnect = refusal.cancel
 
 
 class RefusingReactor(Clock):
@@ -169,10 +169,10 @@ class RefusingReactor(Clock):
         self.attempts: list[tuple[float, str, int]] = []
         """Time, host and port of each."""
 
-    def connectTCP(self, host: str, port: int, factory: Any, timeout: float) -> Connector:
+    def connectTCP(self, host: str, port: int, factory: Any, timeout: float, **_: Any) -> Connector:
         self.attempts.append((self.seconds(), host, port))
-        self.callLater(0, factory.clientConnectionFailed, None, Failure(ConnectionRefusedError()))
-        return Connector()
+        refused = Failure(ConnectionRefusedError())
+        return Connector(self.callLater(0, factory.clientConnectionFailed, None, refused))
 
 
 def test_attempts_become_less_frequent_and_take_one_address_after_the_other(
