@@ -11,7 +11,7 @@ from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from serfd.protocol.effects import Address
-from serfd.system.http.exchange import Exchange, Url, merged, tls_context
+from serfd.system.http.exchange import Exchange, Url, encode_request, merged, tls_context
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -97,7 +97,7 @@ class HttpPost:
         headers = merged(host, self._headers, headers)
         # Only the status counts, so the body is not awaited: if reading it failed, a receiver that
         # has accepted the post would get it again.
-        exchange = Exchange("POST", self._path, headers, body, body_max=0)
+        exchange = Exchange(encode_request("POST", self._path, headers, body), body_max=0)
         try:
             connection.connect()
             self._has_connected = True
@@ -109,7 +109,7 @@ class HttpPost:
         except OSError as error:
             return HttpReply(repr(error)[:200])
         finally:
-            self._connection.close()
+            connection.close()
 
     def reach(self) -> HttpReply | None:
         """Only connect, instead of `run`, and block until then; return None if that works."""

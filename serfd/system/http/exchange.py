@@ -7,11 +7,10 @@ thread.
 import re
 from base64 import b64encode
 from collections.abc import Mapping
-from copy import copy
 from typing import TYPE_CHECKING, NamedTuple, Self
 from urllib.parse import unquote, urlsplit
 
-from serfd.system.http.response import Response, ResponseReader
+from serfd.system.http.response import ResponseReader
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -73,7 +72,7 @@ def merged(*headers: Mapping[str, str]) -> dict[str, str]:
     return dict({name.lower(): (name, value) for name, value in pairs}.values())
 
 
-def _encoded(method: str, target: str, headers: Mapping[str, str], body: bytes) -> bytes:
+def encode_request(method: str, target: str, headers: Mapping[str, str], body: bytes) -> bytes:
     """Return a request for a connection of its own. Raises ValueError."""
     import h11  # not at the start of a daemon whose checks are of other kinds
 
@@ -93,40 +92,14 @@ def _encoded(method: str, target: str, headers: Mapping[str, str], body: bytes) 
         raise ValueError("the method or a header is not valid in HTTP") from None
 
 
-class Exchange:
-    """One request on a connection of its own."""
+class Exchange(ResponseReader):
+    """One request on a connection of its own, and the reader of its response."""
 
-    def __init__(
-        self, method: str, target: str, headers: Mapping[str, str], body: bytes, *, body_max: int
-    ) -> None:
-        """Read at most `body_max` bytes of the response's body. Raises ValueError."""
-        self.request = _encoded(method, target, headers, body)
-        """The bytes to send."""
-        self._body_max = 0 if method == "HEAD" else body_max
-        self._reader = ResponseReader(self._body_max)
-
-    def repeated(self) -> Self:
-        """Return a new exchange with the same request, which is not encoded again."""
-        other = copy(self)
-        other._reader = ResponseReader(self._body_max)
-        return other
-
-    @property
-    def head(self) -> Response | None:
-        """The response without its body, once that much has arrived."""
-        return self._reader.head
-
-    @property
-    def bytes_left(self) -> float:
-        """Of a body beyond the limits, how many bytes have yet to arrive; infinite if unknown."""
-        return self._reader.bytes_left
-
-    def received(self, data: bytes) -> Response | None:
-        """Return the response once it is complete. No data means that the connection has ended.
-
-        Raises BadResponse.
-        """
-        return self._reader.received(data)
+    def __init__(self, request: bytes, *, body_max: int) -> None:
+        """Read at most `body_max` bytes of the response's body."""
+        super().__init__(body_max)
+        self.request = request
+        """The bytes to send, from `encode_request`."""
 
 
 def tls_context(ca_file: str, *, verify: bool) -> "SSLContext":

@@ -14,7 +14,7 @@ from urllib.parse import quote, urljoin
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 
-from serfd.system.http.exchange import Exchange, Url, merged
+from serfd.system.http.exchange import Exchange, Url, encode_request, merged
 from serfd.system.http.response import BadResponse, Response
 from serfd.system.net.dial import AnyStream, connected
 
@@ -42,12 +42,12 @@ class Request:
 
     def exchange(self) -> Exchange:
         """Return a new exchange. Raises ValueError if the method or a header is invalid."""
-        return self._unsent.repeated()
+        return Exchange(self._encoded, body_max=0 if self.method == "HEAD" else BODY_MAX)
 
     @cached_property
-    def _unsent(self) -> Exchange:
+    def _encoded(self) -> bytes:
         headers = merged(self.url.headers, self.headers)
-        return Exchange(self.method, self.url.target, headers, self.body, body_max=BODY_MAX)
+        return encode_request(self.method, self.url.target, headers, self.body)
 
     def redirected(self, response: Response) -> "Request | None":
         """Return the request that a redirect asks for (RFC 9110, 15.4). Raises BadResponse."""

@@ -4,8 +4,6 @@ A plugin imports it from `serfd.hooks`, and passes it to `agent.listen`.
 """
 
 import logging
-import socket
-import struct
 import typing
 from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum
@@ -34,6 +32,7 @@ from serfd.system.http.messages import (
     problem,
 )
 from serfd.system.http.shared_bodies import SharedBodies
+from serfd.system.net.peer_user import peer_account
 
 LOG_INTERVAL = 60.0
 """Seconds between two warnings about too many clients."""
@@ -61,13 +60,8 @@ PIECE = 32 << 10
 pieces until they hold more than 64 KiB; that much per connection is not counted in
 `UNSENT_IN_ALL_MAX`."""
 
-_CREDENTIALS = struct.Struct("3i")
-_SO_PEERGROUPS = 59
-"""Linux's number, which Python does not name."""
 _COMMON_NAME = "2.5.4.3"
 """The OID of the common name in a certificate's subject."""
-_GROUPS_SIZE = 1024
-"""Bytes for the numbers of a user's groups: the most that Python's `getsockopt` returns."""
 
 
 class HttpLimits(NamedTuple):
@@ -523,17 +517,7 @@ class HttpConnection(Protocol):
 def _peer(source: str, transport: Any) -> HttpPeer:
     """Return the client as the system or TLS identifies it."""
     if IUNIXTransport.providedBy(transport):
-        handle: socket.socket = transport.getHandle()  # type: ignore[attr-defined]
-        size = _CREDENTIALS.size
-        _, uid, gid = _CREDENTIALS.unpack(
-            handle.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
-        )
-        try:
-            groups = handle.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _GROUPS_SIZE)
-        except OSError:  # the user is in more groups than fit: only the first one counts
-            groups = b""
-        more = struct.unpack(f"{len(groups) // 4}I", groups)
-        return HttpPeer("", uid, frozenset((gid, *more)))
+        return HttpPeer("", *peer_account(transport.getHandle()))  # type: ignore[attr-defined]
     certificate = getattr(transport, "getPeerCertificate", lambda: None)()
     subject = certificate.to_cryptography().subject if certificate is not None else ()
     names = [

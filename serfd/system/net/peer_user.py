@@ -9,6 +9,10 @@ from serfd.system.net.netlink import netlink_request
 
 _CREDENTIALS = struct.Struct("=iII")
 """struct ucred: process, user and group."""
+_SO_PEERGROUPS = 59
+"""Linux's number, which Python does not name."""
+_GROUPS_SIZE = 1024
+"""Bytes for the numbers of a user's groups: the most that Python's `getsockopt` returns."""
 
 _NETLINK_SOCK_DIAG = 4
 _SOCK_DIAG_BY_FAMILY = 20
@@ -25,9 +29,18 @@ _TCP_LISTEN = 10
 
 def peer_process(connection: socket.socket) -> tuple[int, int]:
     """Return the ids of the process that has connected to a unix socket, and of its user."""
-    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-    process, user, _ = _CREDENTIALS.unpack(credentials)
+    process, user, _ = _credentials(connection)
     return process, user
+
+
+def peer_account(connection: socket.socket) -> tuple[int, frozenset[int]]:
+    """Return the ids of the user who has connected to a unix socket, and of that user's groups."""
+    _, user, group = _credentials(connection)
+    try:
+        groups = connection.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _GROUPS_SIZE)
+    except OSError:  # the user is in more groups than fit: only the first one counts
+        groups = b""
+    return user, frozenset((group, *memoryview(groups).cast("I")))
 
 
 def peer_user(connection: socket.socket) -> int | None:
@@ -50,6 +63,11 @@ def peer_user(connection: socket.socket) -> int | None:
     except OSError:
         return None
     return user
+
+
+def _credentials(connection: socket.socket) -> tuple[int, ...]:
+    packed = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    return _CREDENTIALS.unpack(packed)
 
 
 def _diagnosed_owner(own: tuple[str, int], other: tuple[str, int]) -> int | None:

@@ -2,7 +2,8 @@
 
 import pytest
 
-from serfd.system.http.exchange import Exchange, Url
+from serfd.system.http.exchange import Url
+from serfd.system.http.fetch import Request
 from serfd.system.http.response import HEAD_MAX, LINES_MAX, BadResponse
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -10,8 +11,13 @@ CHUNKED = OK + b"transfer-ENCODING: chunked\r\n\r\n"
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
+@pytest.fixture(autouse=True)
+def short_bodies(monkeypatch):
+    monkeypatch.setattr("serfd.system.http.fetch.BODY_MAX", 10)
+
+
 def exchange(method="GET", **headers):
-    return Exchange(method, "/", {"Host": "a", **headers}, b"", body_max=10)
+    return Request(Url.parse("http://a/"), method, headers).exchange()
 
 
 @pytest.mark.parametrize(
