@@ -1,17 +1,13 @@
 """Changes the command line that `ps` shows for this process."""
 
-_ARG_START = 47
-_ARG_END = 48
-"""Fields of /proc/self/stat, counted from 0 (proc(5))."""
-_COMM = 1
+from serfd.system.subprocesses.proc_stat import ARG_END, ARG_START, stat_fields
 
 
 def write_command_line(line: bytes) -> None:
     """Replace the command line, if `line` is no longer than the original. Raises OSError."""
-    with open("/proc/self/stat", "rb") as stat:
-        # The name of the process, in parentheses, may contain spaces.
-        fields = stat.read().rpartition(b")")[2].split()
-    start, end = (int(fields[place - _COMM - 1]) for place in (_ARG_START, _ARG_END))
+    fields = stat_fields("self")
+    start = int(fields[ARG_START])
+    end = int(fields[ARG_END])
     if not start or end - start < len(line):
         return
     # The kernel reads a process's command line from that process's own memory.

@@ -16,6 +16,8 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+from serfd.system.subprocesses.proc_stat import START_TIME, STATE, stat_fields
+
 _log = logging.getLogger("serfd.subprocesses.pid_file")
 
 
@@ -65,7 +67,7 @@ class PidFiles:
 
     def remember(self, file: str, pid: int, timeout: float | None) -> None:
         """Note a program that has just started."""
-        remember(file, pid, timeout)
+        write(Path(file), Program.started(pid, timeout))
 
     def last(self, file: str) -> Program | None:
         """Return the last program that was started with a file. Raises OSError."""
@@ -103,11 +105,6 @@ class PidFiles:
         return program.age if program is not None and program.is_running else None
 
 
-def remember(file: str, pid: int, timeout: float | None) -> None:
-    """Write the file for a program that has just started."""
-    write(Path(file), Program.started(pid, timeout))
-
-
 def write(file: Path, program: Program, purpose: str = "") -> None:
     """Write a pid file, or log why that has failed."""
     line = f"1 {program.pid} {program.deadline} {program.birth} {purpose}".rstrip()
@@ -131,9 +128,8 @@ def boot_id() -> str:
 def _birth(pid: int) -> str:
     """Return what identifies a running process; nothing if it has ended."""
     try:
-        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
-            fields = file.read().rpartition(b")")[2].split()
+        fields = stat_fields(pid)
     except OSError:
         return ""
-    # The fields follow the program's name: 0 is the state (Z: a zombie), 19 the start time.
-    return "" if fields[0] == b"Z" else f"{boot_id()}/{int(fields[19])}"
+    is_zombie = fields[STATE] == b"Z"
+    return "" if is_zombie else f"{boot_id()}/{int(fields[START_TIME])}"

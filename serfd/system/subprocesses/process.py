@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeAlias, cast
+from typing import Any, NamedTuple, TypeAlias
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.error import ConnectionLost, ProcessExitedAlready
-from twisted.internet.interfaces import IDelayedCall, IProcessTransport, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.process import Process
 from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
@@ -83,24 +83,6 @@ class ProcessResult(Struct, frozen=True):
         return f"signal: {(signal.strsignal(-self.status) or str(-self.status)).lower()}"
 
 
-class ProcessReactor(Protocol):
-    """The methods of a reactor that are used here, from IReactorProcess and IReactorTime."""
-
-    def seconds(self) -> float:
-        """Return the time in seconds."""
-
-    def callLater(self, delay: float, callable: Callable[..., object]) -> IDelayedCall:
-        """Call `callable` after `delay` seconds."""
-
-    def addSystemEventTrigger(
-        self, phase: str, eventType: str, callable: Callable[[], object]
-    ) -> Any:
-        """Call `callable` when the reactor stops. Return an ID for `removeSystemEventTrigger`."""
-
-    def removeSystemEventTrigger(self, triggerID: Any) -> None:
-        """Remove a trigger."""
-
-
 LookUp: TypeAlias = Callable[[str, Callable[[], Any]], Deferred[Any]]
 """Calls a function that reads the disk on which a path is, and fires with its result."""
 
@@ -110,7 +92,7 @@ Wrap: TypeAlias = Callable[[Sequence[str]], Sequence[str]]
 
 
 def run_process(
-    reactor: ProcessReactor,
+    reactor: Any,
     argv: Sequence[str],
     *,
     stdin: bytes = b"",
@@ -241,7 +223,7 @@ class _GroupLeader(Process):
 
 
 def _start_shell(
-    reactor: ProcessReactor, argv: Sequence[str], env: Mapping[str, str], files: Mapping[int, int]
+    reactor: Any, argv: Sequence[str], env: Mapping[str, str], files: Mapping[int, int]
 ) -> Process:
     """Start /bin/sh with these open files. Twisted reaps it."""
     return _GroupLeader(  # type: ignore[no-untyped-call]
@@ -313,9 +295,11 @@ class _Result(Deferred[ProcessResult]):
 class _Run(ProcessProtocol):
     """One program from its start to its result."""
 
+    transport: Any  # a `Process`; no interface has its `pid` and `pipes`
+
     def __init__(
         self,
-        reactor: ProcessReactor,
+        reactor: Any,
         *,
         stdin: bytes,
         timeout: Seconds | None,
@@ -330,7 +314,7 @@ class _Run(ProcessProtocol):
         self._output_max = output_max
         self._output = {fd: bytearray() for fd in _OUTPUTS}
         self._guard = OutputGuard(partial(_start_shell, reactor))
-        self._began = reactor.seconds()
+        self._began: float = reactor.seconds()
         self._timers: list[IDelayedCall] = []
         self._status: int | None = None
         self._state = _State.NEW
@@ -343,7 +327,8 @@ class _Run(ProcessProtocol):
         """Seconds until the timeout, if there is one."""
         if self._timeout is None:
             return None
-        return max(0.0, self._began + self._timeout - self._reactor.seconds())
+        now: float = self._reactor.seconds()
+        return max(0.0, self._began + self._timeout - now)
 
     def start_after(self, lookup: Deferred[Any], path: str, start: Callable[[Any], None]) -> None:
         """Call `start` with the result of the lookup of `path`, unless the run has ended first."""
@@ -353,16 +338,16 @@ class _Run(ProcessProtocol):
 
         self._lookup = lookup
         if self._timeout is not None and not lookup.called:
-            _ = lookup.addTimeout(self._timeout, cast(IReactorTime, self._reactor), give_up)
+            _ = lookup.addTimeout(self._timeout, self._reactor, give_up)
         _ = lookup.addCallback(start).addErrback(self.result.errback)
 
     def connectionMade(self) -> None:
         """Write the input and start the timeout: the program is running."""
         self._state = _State.RUNNING
-        self._group: int = self._process.pid
-        if _INPUT in self._process.pipes:  # the input is too long for a `filled_pipe`
-            self._process.writeToChild(_INPUT, self._stdin)
-            self._process.closeChildFD(_INPUT)  # takes effect when everything is written
+        self._group: int = self.transport.pid
+        if _INPUT in self.transport.pipes:  # the input is too long for a `filled_pipe`
+            self.transport.writeToChild(_INPUT, self._stdin)
+            self.transport.closeChildFD(_INPUT)  # takes effect when everything is written
         self._shutdown_trigger = self._reactor.addSystemEventTrigger(
             "before", "shutdown", self._reactor_stops
         )
@@ -374,7 +359,7 @@ class _Run(ProcessProtocol):
     def guard_output(self) -> None:
         """See to it that the program's output has a reader even if this process crashes."""
         if self._state is _State.RUNNING:
-            pipes = self._process.pipes
+            pipes = self.transport.pipes
             self._guard.stand_by([pipes[fd].fileno() for fd in _OUTPUTS if fd in pipes])
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
@@ -394,13 +379,6 @@ class _Run(ProcessProtocol):
     def processEnded(self, reason: Failure) -> None:
         """Finish: the program has ended, and its output is complete or was closed here."""
         self._settle()
-
-    @property
-    def _process(self) -> Any:
-        """The transport, typed as Any because no interface has its `pid`."""
-        transport: IProcessTransport | None = self.transport
-        assert transport is not None  # set before connectionMade
-        return transport
 
     def _later(self, delay: float, step: Callable[[], None]) -> None:
         self._timers.append(self._reactor.callLater(delay, step))
@@ -439,7 +417,7 @@ class _Run(ProcessProtocol):
         except ProcessLookupError:
             # The group has ended, or there is none because Twisted no longer calls `_fork`.
             with suppress(ProcessExitedAlready):
-                self._process.signalProcess(number)
+                self.transport.signalProcess(number)
         except PermissionError as error:
             log.warning("cannot send signal %d to process group %d: %s", number, self._group, error)
 
@@ -454,10 +432,10 @@ class _Run(ProcessProtocol):
 
     def _close_pipes(self) -> None:
         for fd in _OUTPUTS:
-            self._process.closeChildFD(fd)
+            self.transport.closeChildFD(fd)
         # Nobody will read the remaining input; an orderly close would wait for a reader.
-        if _INPUT in self._process.pipes:
-            self._process.pipes[_INPUT].connectionLost(Failure(ConnectionLost()))
+        if _INPUT in self.transport.pipes:
+            self.transport.pipes[_INPUT].connectionLost(Failure(ConnectionLost()))
 
     def _reactor_stops(self) -> None:
         self._shutdown_trigger = None

@@ -18,7 +18,7 @@ from plugins.runner.messages import AGE_MAX, IDS_MAX, LATEST_KEPT, Refused
 from plugins.runner.scheduled.schedule import Schedule
 from serfd.ctl.commands.run import request
 from serfd.hooks import ConfigError, ProcessResult, Seconds
-from serfd.system.subprocesses.pid_file import remember
+from serfd.system.subprocesses.pid_file import PidFiles
 from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.http.http_clients import TOKENS, ask, get
 from tests.plugins.runner.jobs import JOB_TIME, SECRET, Runner, answers, signed
@@ -678,7 +678,7 @@ def test_a_program_from_before_a_restart_is_waited_for_until_its_timeout(serf_cl
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=0) as left:
         for timeout in (600, -1):
             assert left.poll() is None
-            remember(file, left.pid, timeout)
+            PidFiles().remember(file, left.pid, timeout)
             assert f"process {left.pid}" in answers(cluster, b'{"job": "work"}')["n1"]["error"]
         assert left.wait(60) < 0
     assert answers(cluster, b'{"job": "work"}')["n1"]["exit"] == 0
@@ -699,7 +699,7 @@ def test_an_occurrence_waits_for_a_late_run_from_before_a_restart(serf_cluster):
     (runner,) = load(cluster, every="10m", once=True, timeout="1h")
     cluster.run(595 - cluster.now)
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as left:
-        remember(job_file(runner._agent, "work", "pid"), left.pid, 3600)
+        PidFiles().remember(job_file(runner._agent, "work", "pid"), left.pid, 3600)
         cluster.run(30)
         assert runs(cluster) == 0
     cluster.run(2)
@@ -713,7 +713,7 @@ def test_an_occurrence_ends_an_overdue_run_from_before_a_restart(serf_cluster):
     job = {"command": ["true"], "every": "10m", "once": True, "timeout": "1ms"}
     plugin = cluster.load("runner", jobs={"work": job})
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=0) as left:
-        remember(job_file(plugin._agent, "work", "pid"), left.pid, -1)
+        PidFiles().remember(job_file(plugin._agent, "work", "pid"), left.pid, -1)
         cluster.run(610)
         assert "ended now because of its timeout" in cluster.log
         assert left.wait(60) < 0
