@@ -14,7 +14,7 @@ from io import RawIOBase, TextIOWrapper
 from operator import call
 from typing import Any, NamedTuple
 
-from serfd.system.storage.patience import Patience
+from serfd.system.storage.wait_budget import WaitBudget
 
 QUEUE_MAX = 1 << 20
 """Bytes that wait for stdout, and for stderr; further lines are dropped."""
@@ -53,7 +53,7 @@ class OutputQueue:
         self._lines_in_gap = 0
         """The lines that were dropped since `losses.resumed` was last called."""
         self._can_skip_thread = _may_write_without_waiting(descriptor)
-        self._patience = Patience()
+        self._budget = WaitBudget()
         self._thread: threading.Thread | None = None
         self.write: Callable[[bytes], object] = self._enqueue
         """Takes bytes for the descriptor."""
@@ -96,7 +96,7 @@ class OutputQueue:
             # While the reader keeps up, wait briefly for the thread, so that the bytes are normally
             # out when this returns.
             if keeps_up:
-                self._patience.wait(lambda limit: self._changed.wait_for(self._is_empty, limit))
+                self._budget.wait(lambda limit: self._changed.wait_for(self._is_empty, limit))
 
     def _write_without_waiting(self, data: bytes) -> bytes:
         """Return what is left for the thread, which also deals with errors."""

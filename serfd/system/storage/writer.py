@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from serfd.system.storage.disk_deadline import DiskDeadline
-from serfd.system.storage.patience import Patience
+from serfd.system.storage.wait_budget import WaitBudget
 
 RETRY_AFTER = 30.0
 """Seconds between two attempts to write the snapshot or the keyring, while that fails."""
@@ -155,9 +155,9 @@ def _why_it_hangs(failure: Failure) -> str:
 def eagerly(in_thread: InThread) -> InThread:
     """Wrap `in_thread` so that quick work has its result at once, by briefly blocking on it.
 
-    `Patience` limits the blocking. The result of slower work arrives later, as usual.
+    `WaitBudget` limits the blocking. The result of slower work arrives later, as usual.
     """
-    patience = Patience()
+    budget = WaitBudget()
 
     def run(function: Callable[..., object], *args: object) -> Deferred[Any]:
         results: list[object] = []
@@ -176,7 +176,7 @@ def eagerly(in_thread: InThread) -> InThread:
         if later.called and not later.paused and not results:
             return later
         # If `function` raises, the lock stays held: the wait runs out, and `later` has the error.
-        is_done = bool(results) or patience.wait(lambda seconds: running.acquire(timeout=seconds))
+        is_done = bool(results) or budget.wait(lambda seconds: running.acquire(timeout=seconds))
         if is_done or not undecided.acquire(blocking=False):
             return succeed(results[0])
         return later

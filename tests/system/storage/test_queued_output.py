@@ -8,8 +8,8 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from serfd.system.storage.patience import SHARE_MAX, WAIT_MAX, Patience
 from serfd.system.storage.queued_output import QUEUE_MAX, Losses, OutputQueue
+from serfd.system.storage.wait_budget import SHARE_MAX, WAIT_MAX, WaitBudget
 from tests.end_to_end.processes import until
 from tests.redirections import READY, python
 
@@ -166,9 +166,9 @@ def test_writes_that_are_always_slow_get_a_short_wait_and_a_small_share_of_the_t
         now += limit
         waits.append(limit)
 
-    patience = Patience(lambda: now)
+    budget = WaitBudget(lambda: now)
     for pause in [100.0] + [0.01] * 1000:
         now += pause
-        patience.wait(in_vain)
+        budget.wait(in_vain)
     assert waits[0] == WAIT_MAX
     assert sum(waits[1:]) == pytest.approx(10 * SHARE_MAX)

@@ -1,4 +1,4 @@
-"""`Patience`: limits how long the reactor blocks while it waits for a thread's write.
+"""`WaitBudget`: limits how long the reactor blocks while it waits for a thread's write.
 
 If the caller waits until a write has ended, the write survives a kill of the process, and precedes
 whatever the caller does next. That is worth some microseconds, but not a stall.
@@ -10,10 +10,10 @@ from time import monotonic
 WAIT_MAX = 0.05
 """The most seconds of one wait, as for a line of the log or a plugin's stored event."""
 SHARE_MAX = 0.1
-"""The largest share of its time that the reactor spends waiting with one `Patience`."""
+"""The largest share of its time that the reactor spends waiting with one `WaitBudget`."""
 
 
-class Patience:
+class WaitBudget:
     """A budget of real seconds to wait, which refills like a token bucket."""
 
     def __init__(self, seconds: Callable[[], float] = monotonic) -> None:
