@@ -5,12 +5,14 @@ together. With only the total, one source could use it up and lock out all other
 """
 
 import logging
-from collections import OrderedDict
+from collections import Counter
 from collections.abc import Hashable
 from functools import lru_cache
 from ipaddress import IPv6Address
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from serfd.base.bounded import BoundedMap
 
 INTERVAL = 1.0
 """Seconds until another log line of the same kind may be written."""
@@ -93,7 +95,7 @@ class Rates:
     def __init__(self, rate: float, burst: float) -> None:
         self._rate = rate
         self._burst = burst
-        self._buckets: OrderedDict[Hashable, Bucket] = OrderedDict()
+        self._buckets: BoundedMap[Hashable, Bucket] = BoundedMap(SOURCES_MAX)
 
     def __len__(self) -> int:
         """Return the number of sources that have a bucket, at most `SOURCES_MAX`."""
@@ -104,8 +106,6 @@ class Rates:
         bucket = self._buckets.get(source)
         if bucket is None:
             bucket = self._buckets[source] = Bucket(self._rate, self._burst)
-            if len(self._buckets) > SOURCES_MAX:
-                self._buckets.popitem(last=False)
         else:
             self._buckets.move_to_end(source)
         return bucket
@@ -133,17 +133,17 @@ class Shares:
     def __init__(self, total: int, each: int) -> None:
         self._total = total
         self._each = each
-        self._held: dict[Hashable, int] = {}
+        self._held: Counter[Hashable] = Counter()
         self.taken = 0
         """Slots taken by all sources together."""
 
     def held_by(self, source: Hashable) -> int:
         """Return the number of slots that a source has."""
-        return self._held.get(source, 0)
+        return self._held[source]
 
     def largest(self) -> tuple[Hashable, int]:
         """Return the source with the most slots, and their number. At least one must be taken."""
-        return max(self._held.items(), key=lambda item: item[1])
+        return self._held.most_common(1)[0]
 
     def has_room(self, source: Hashable) -> bool:
         """Return whether a source has fewer slots than it may have."""
@@ -161,59 +161,48 @@ class Shares:
         """Give the source a slot until `give_back`. Return False if a limit is reached."""
         if self.refusal(source) is not None:
             return False
-        self._held[source] = self.held_by(source) + 1
+        self._held[source] += 1
         self.taken += 1
         return True
 
     def give_back(self, source: Hashable) -> None:
         """Release one of the source's slots."""
-        left = self._held[source] - 1
+        assert source in self._held
         self.taken -= 1
-        if left:
-            self._held[source] = left
-        else:
+        self._held[source] -= 1
+        if not self._held[source]:
             del self._held[source]
 
 
-class HostShares:
+class HostShares(Shares):
     """Slots of hosts, given by their addresses: at most `each` per address.
 
     The addresses of one IPv6 network together get at most three quarters of all slots, because a
     single host can have all of them.
     """
 
-    __slots__ = ("_hosts", "_networks")
+    __slots__ = ("_networks",)
 
     def __init__(self, total: int, each: int) -> None:
-        self._hosts = Shares(total, each)
+        super().__init__(total, each)
         self._networks = Shares(total, total * 3 // 4)
 
-    def held_by(self, host: str) -> int:
-        """Return the number of slots that a host has."""
-        return self._hosts.held_by(host)
-
-    def largest(self) -> tuple[Hashable, int]:
-        """Return the host with the most slots, and their number. At least one must be taken."""
-        return self._hosts.largest()
-
-    def refusal(self, host: str) -> str | None:
+    def refusal(self, source: Any) -> str | None:
         """Return why this host would get no slot now, or None if it would get one."""
-        return self._hosts.refusal(host) or self._networks.refusal(network_of(host))
+        return super().refusal(source) or self._networks.refusal(network_of(source))
 
-    def take(self, host: str) -> bool:
+    def take(self, source: Any) -> bool:
         """Give the host a slot until `give_back`. Return False if a limit is reached."""
-        if self.refusal(host) is not None:
-            return False
-        return self._hosts.take(host) and self._networks.take(network_of(host))
+        return super().take(source) and self._networks.take(network_of(source))
 
-    def give_back(self, host: str) -> None:
+    def give_back(self, source: Any) -> None:
         """Release one of the host's slots."""
-        self._hosts.give_back(host)
-        self._networks.give_back(network_of(host))
+        super().give_back(source)
+        self._networks.give_back(network_of(source))
 
     def frees_slot(self, owner: str, host: str) -> bool:
         """Whether `host`, which is refused a slot, would get the one that `owner` gives back."""
-        if not self._hosts.has_room(host):
+        if not self.has_room(host):
             return owner == host
         network = network_of(host)
         return self._networks.has_room(network) or network_of(owner) == network
@@ -225,17 +214,15 @@ class LimitedLog:
     Suppressed lines are counted; the next line of that kind ends with their number.
     """
 
-    __slots__ = ("_buckets", "_burst", "_left_out", "_log", "_rate")
+    __slots__ = ("_left_out", "_log", "_rates")
 
     def __init__(
         self, log: logging.Logger, *, rate: float = 1.0 / INTERVAL, burst: float = 1.0
     ) -> None:
         """Allow a burst of `burst` lines of one kind, and `rate` per second in the long run."""
         self._log = log
-        self._rate = rate
-        self._burst = burst
-        self._buckets: dict[str, Bucket] = {}
-        self._left_out: dict[str, int] = {}
+        self._rates = Rates(rate, burst)
+        self._left_out: Counter[str] = Counter()
 
     def __call__(
         self,
@@ -251,11 +238,8 @@ class LimitedLog:
         `kind` is one of a few fixed names in the code, never derived from a stranger's input.
         `exc_info` adds the traceback of the exception that is being handled.
         """
-        bucket = self._buckets.get(kind)
-        if bucket is None:
-            bucket = self._buckets[kind] = Bucket(self._rate, self._burst)
-        if not bucket.take(now):
-            self._left_out[kind] = self._left_out.get(kind, 0) + 1
+        if not self._rates.of(kind).take(now):
+            self._left_out[kind] += 1
             return
         if kind in self._left_out:
             text += " (%d more suppressed)"

@@ -129,7 +129,7 @@ class Driver:
         self._finishes_after_saves: deque[list[Finish[Any]]] = deque()
         """For each save of the keyring under way, the commands that end when it does. A join can
         change the primary key, and a restart right after it must find that key."""
-        self._alarm = Alarm(reactor, self._alarm_rung)
+        self._alarm = Alarm(reactor, partial(self._feed, self._time_passed))
         self._feed_watchdog: Callable[[], None] = lambda: None
         self._watchdog_interval = 0.0
         self._watchdog_due: float | None = None
@@ -193,7 +193,7 @@ class Driver:
         closed = succeed(None) if self._snapshot is None else self._snapshot.close()
         while self._waiting:
             deferred = self._waiting.pop(next(iter(self._waiting)))
-            deferred.errback(NodeStopped(self._stopped_because))
+            deferred.errback(NodeStopped(reason))
         return closed
 
     def run(
@@ -467,10 +467,7 @@ class Driver:
     def _connect(self, stream: StreamId, to: Address) -> None:
         link = StreamProtocol(self, stream)
         self._links[stream] = link
-
-        def failed(why: str) -> None:
-            self.stream_closed(stream, why)
-
+        failed = partial(self.stream_closed, stream)
         factory = ConnectFactory(link, to, failed, self._packet_size_max)
         try:
             self._connectors[stream] = self._reactor.connectTCP(
@@ -507,9 +504,6 @@ class Driver:
             due = watchdog_due
         if due is not None and self._state is _IDLE:
             self._alarm.set(due)
-
-    def _alarm_rung(self) -> None:
-        self._feed(self._time_passed)
 
     def _time_passed(self, now: float) -> None:
         """Run the node's timers, and then feed the watchdog if that is due."""

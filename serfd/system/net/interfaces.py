@@ -76,21 +76,13 @@ def candidates() -> list[Candidate]:
     A stable address is preferred, then the default route's interface, then IPv4, then the larger
     network.
     """
-    up = _indexes_up()
-    default = _default_route_index()
-    names = dict(socket.if_nameindex())
-    found = [
-        Candidate(address, names.get(index, ""), index == default, is_stable)
-        for index, address, is_stable in _addresses()
-        if index in up and not address.is_link_local
-    ]
 
     def rank(each: Candidate) -> tuple[int, ...]:
         version = each.address.version
         prefix = each.address.network.prefixlen
         return not each.is_stable, not each.has_default_route, version, prefix
 
-    return sorted(found, key=rank)
+    return sorted(_unsorted_candidates(), key=rank)
 
 
 def address_in(network: IPNetwork, *, key: str, interface: str = "") -> str:
@@ -99,10 +91,7 @@ def address_in(network: IPNetwork, *, key: str, interface: str = "") -> str:
     for ip in (candidate.address.ip for candidate in found):
         if ip in network and ip.is_loopback == network.is_loopback:
             return str(ip)
-    held = (
-        ", ".join(f"{candidate.address.ip} ({candidate.interface})" for candidate in found)
-        or "none"
-    )
+    held = _listed(found) or "none"
     raise UnavailableError(f"{key}: no address of this host is in {network}; it has {held}")
 
 
@@ -169,25 +158,32 @@ def reachability_warning(address: str) -> str:
 
     The warning is empty if the address belongs to the default route's interface or to none.
     """
-    up = _indexes_up()
-    default = _default_route_index()
-    names = dict(socket.if_nameindex())
-    usable = [
-        (index, str(found.ip))
-        for index, found, _ in _addresses()
-        if index in up and not (found.is_loopback or found.is_link_local)
-    ]
-    chosen = next((index for index, ip in usable if ip == address), default)
-    routed = [ip for index, ip in usable if index == default]
-    if chosen == default or not routed:
+    usable = [each for each in _unsorted_candidates() if not each.address.is_loopback]
+    chosen = next((each for each in usable if str(each.address.ip) == address), None)
+    routed = next((each for each in usable if each.has_default_route), None)
+    if chosen is None or chosen.has_default_route or routed is None:
         return ""
-    choices = ", ".join(f"{ip} ({names.get(index, index)})" for index, ip in usable)
-    which = "only" if sum(candidate.is_private for candidate in candidates()) == 1 else "first"
+    which = "only" if sum(each.is_private for each in usable) == 1 else "first"
     return (
-        f"advertising {address} of {names.get(chosen, chosen)}, the {which} private address, but "
-        f"the default route uses {names.get(default, default)} ({routed[0]}): other nodes may be "
-        f"unable to reach this one. Set advertise (--advertise) to one of {choices}"
+        f"advertising {address} of {chosen.interface}, the {which} private address, but the "
+        f"default route uses {routed.interface} ({routed.address.ip}): other nodes may be unable "
+        f"to reach this one. Set advertise (--advertise) to one of {_listed(usable)}"
     )
+
+
+def _unsorted_candidates() -> list[Candidate]:
+    up = {index for index, flags in _link_flags().items() if flags & _IFF_UP}
+    default = _default_route_interface()
+    names = dict(socket.if_nameindex())
+    return [
+        Candidate(address, names.get(index, ""), names.get(index) == default, is_stable)
+        for index, address, is_stable in _addresses()
+        if index in up and not address.is_link_local
+    ]
+
+
+def _listed(found: list[Candidate]) -> str:
+    return ", ".join(f"{candidate.address.ip} ({candidate.interface})" for candidate in found)
 
 
 def _is_within(network: IPNetwork, blocks: list[IPNetwork]) -> bool:
@@ -197,21 +193,17 @@ def _is_within(network: IPNetwork, blocks: list[IPNetwork]) -> bool:
     )
 
 
-def _default_route_index() -> int:
-    """Return the index of the default route's interface; 0 if there is no default route."""
+def _default_route_interface() -> str:
+    """Return the name of the default route's interface; empty if there is no default route."""
     if not _ROUTE.exists():
-        return 0
+        return ""
     rows = [line.split() for line in _ROUTE.read_text().splitlines()[1:]]
     defaults = [(int(row[6]), row[0]) for row in rows if row[1] == row[7] == "00000000"]
     _, name = min(defaults, default=(0, ""))
-    return next((index for index, interface in socket.if_nameindex() if interface == name), 0)
+    return name
 
 
 # Requests to the kernel
-
-
-def _indexes_up() -> set[int]:
-    return {index for index, flags in _link_flags().items() if flags & _IFF_UP}
 
 
 def _link_flags() -> dict[int, int]:

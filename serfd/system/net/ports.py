@@ -18,8 +18,7 @@ from serfd.base.address import UNIX_PREFIX, map_host, unix_path
 from serfd.protocol.effects import Address
 from serfd.system.net.sockets import (
     ANYWHERE,
-    bind_tcp,
-    bind_udp,
+    bind_ip,
     bind_unix,
     remove_socket,
     resolve_address,
@@ -162,12 +161,10 @@ class PortOpener:
         return found or self._bind(key, place)
 
     def _bind(self, key: str, place: Place) -> Bound:
-        if place.is_unix:
-            mode = place.mode
-            group = place.group
-            return Bound(bind_unix(place.host, mode=mode, group=group, key=key, group_key=key))
-        bind = bind_tcp if place.kind == socket.SOCK_STREAM else bind_udp
-        return Bound(bind(place.host, place.port, key=key))
+        kind, host, port, mode, group, is_unix = place
+        if is_unix:
+            return Bound(bind_unix(host, mode=mode, group=group, key=key, group_key=key))
+        return Bound(bind_ip(key, host, port, kind))
 
 
 class _Port:
@@ -188,10 +185,8 @@ class _Port:
             with suppress(OSError):  # a broadcast address was asked, or one that is gone
                 self._bound.socket.sendmsg([data], [to.asked], 0, (host, to.port))
                 return
-        try:
+        with suppress(OSError):  # as if the network had lost it
             self._bound.socket.sendto(data, (host, to.port))
-        except OSError:
-            return  # as if the network had lost it
 
     def close(self, *, keep: bool = False) -> "Deferred[None]":
         served, self._served = self._served, None

@@ -35,11 +35,11 @@ def bind_gossip(
     tries = 1 if port else _FREE_PORT_TRIES
     while True:
         tries -= 1
-        tcp = _bind("bind", host, port, socket.SOCK_STREAM)
+        tcp = bind_ip("bind", host, port, socket.SOCK_STREAM)
         limit_segments(tcp, packet_size_max)
         try:
-            udp = _bind("bind", host, tcp.getsockname()[1], socket.SOCK_DGRAM)
-        except ConfigError:  # `_bind` raises its subclass UnavailableError
+            udp = bind_ip("bind", host, tcp.getsockname()[1], socket.SOCK_DGRAM)
+        except ConfigError:  # `bind_ip` raises its subclass UnavailableError
             tcp.close()
             if not tries:
                 raise
@@ -80,7 +80,7 @@ class RpcSocket:
         self._path = unix_path(rpc_addr)
         self._file: os.stat_result | None = None
         if self._path is None:
-            self.socket = bind_tcp(*rpc_address(rpc_addr))
+            self.socket = bind_ip("rpc_addr", *rpc_address(rpc_addr), socket.SOCK_STREAM)
         else:
             self.socket = bind_unix(self._path, mode=int(mode, 8), group=group)
             self._file = os.lstat(self._path)
@@ -106,14 +106,37 @@ def remove_socket(path: str, file: os.stat_result) -> None:
             os.unlink(path)
 
 
-def bind_tcp(host: str, port: int, *, key: str = "rpc_addr") -> socket.socket:
-    """Return a listening TCP socket. Raises ConfigError, which names the setting `key`."""
-    return _bind(key, host, port, socket.SOCK_STREAM)
+def bind_ip(key: str, host: str, port: int, kind: socket.SocketKind) -> socket.socket:
+    """Return a listening TCP socket or a UDP socket. Raises ConfigError, which names `key`."""
+    is_dual = host == "::" or (host == ANYWHERE and socket.has_dualstack_ipv6())
+    family = socket.AF_INET6 if is_dual or ":" in host else socket.AF_INET
+    bound = socket.socket(family, kind)
+    keep_from_forks(bound.fileno())
+    try:
+        if kind == socket.SOCK_STREAM:
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if is_dual:
+            bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        bound.settimeout(0)
+        bound.bind(("::" if is_dual else host, port))
+        if kind == socket.SOCK_STREAM:
+            bound.listen(BACKLOG)
+    except OSError as error:
+        bound.close()
+        from serfd.protocol.effects import Address  # takes 5 ms and is needed only after a failure
 
-
-def bind_udp(host: str, port: int, *, key: str) -> socket.socket:
-    """Return a UDP socket. Raises ConfigError, which names the setting `key`."""
-    return _bind(key, host, port, socket.SOCK_DGRAM)
+        what = "TCP" if kind == socket.SOCK_STREAM else "UDP"
+        hint = {
+            errno.EADDRINUSE: "; another agent may be running",
+            errno.EADDRNOTAVAIL: "; this host has no such address",
+        }.get(error.errno or 0, "")
+        if key == "bind" and error.errno == errno.EADDRNOTAVAIL:
+            hint = f" (the outer address of a NAT belongs in advertise){hint}"
+        raise UnavailableError(
+            f"cannot listen on {Address(host, port)} ({what}, {key}): "
+            f"{os.strerror(error.errno or 0)}{hint}{permission_hint(error)}"
+        ) from None
+    return bound
 
 
 def bind_unix(
@@ -232,38 +255,6 @@ def _resolve_port(key: str, port: str) -> int:
         ) from None
 
 
-def _bind(key: str, host: str, port: int, kind: socket.SocketKind) -> socket.socket:
-    is_dual = host == "::" or (host == ANYWHERE and socket.has_dualstack_ipv6())
-    family = socket.AF_INET6 if is_dual or ":" in host else socket.AF_INET
-    bound = socket.socket(family, kind)
-    keep_from_forks(bound.fileno())
-    try:
-        if kind == socket.SOCK_STREAM:
-            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if is_dual:
-            bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        bound.settimeout(0)
-        bound.bind(("::" if is_dual else host, port))
-        if kind == socket.SOCK_STREAM:
-            bound.listen(BACKLOG)
-    except OSError as error:
-        bound.close()
-        from serfd.protocol.effects import Address  # takes 5 ms and is needed only after a failure
-
-        what = "TCP" if kind == socket.SOCK_STREAM else "UDP"
-        hint = {
-            errno.EADDRINUSE: "; another agent may be running",
-            errno.EADDRNOTAVAIL: "; this host has no such address",
-        }.get(error.errno or 0, "")
-        if key == "bind" and error.errno == errno.EADDRNOTAVAIL:
-            hint = f" (the outer address of a NAT belongs in advertise){hint}"
-        raise UnavailableError(
-            f"cannot listen on {Address(host, port)} ({what}, {key}): "
-            f"{os.strerror(error.errno or 0)}{hint}{permission_hint(error)}"
-        ) from None
-    return bound
-
-
 def _remove_stale(path: str, key: str) -> None:
     """Remove the file of a socket whose process has ended. Raises UnavailableError."""
     try:
@@ -276,30 +267,18 @@ def _remove_stale(path: str, key: str) -> None:
         )
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as asking:
         asking.settimeout(0)
-        try:
-            asking.connect(path)
-        except ConnectionRefusedError:
-            pass  # the socket's process has ended
-        except BlockingIOError:  # a process listens there, and its backlog is full
-            raise _in_use_error(path, key) from None
-        except OSError as error:
-            raise _cannot_listen(
-                path, key, f"a socket already exists there: {os.strerror(error.errno or 0)}"
-            ) from None
-        else:
-            raise _in_use_error(path, key)
+        code = asking.connect_ex(path)
+    if code in (0, errno.EAGAIN):  # the latter: a process listens there, and its backlog is full
+        in_use = os.strerror(errno.EADDRINUSE)
+        raise _cannot_listen(path, key, f"{in_use}; another agent may be running")
+    if code != errno.ECONNREFUSED:
+        raise _cannot_listen(path, key, f"a socket already exists there: {os.strerror(code)}")
     try:
         os.unlink(path)
     except OSError as error:
         raise _cannot_listen(
             path, key, f"cannot remove the socket of a process that has ended: {error.strerror}"
         ) from None
-
-
-def _in_use_error(path: str, key: str) -> UnavailableError:
-    return _cannot_listen(
-        path, key, f"{os.strerror(errno.EADDRINUSE)}; another agent may be running"
-    )
 
 
 def _cannot_listen(path: str, key: str, why: str) -> UnavailableError:

@@ -8,6 +8,7 @@ import select
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Protocol
 
@@ -49,7 +50,7 @@ class Listener(Protocol):
 class UdpPort(udp.Port):
     """Receives datagrams on a bound socket, and leaves time for everything else.
 
-    Twisted's own port reads up to 256 KiB in one turn. Those are thousands of small datagrams, and
+    Twisted's own port reads up to 256 KiB at a time. Those are thousands of small datagrams, and
     any number of empty ones, so a flood of them would stop the daemon.
     """
 
@@ -162,37 +163,29 @@ class AcceptFactory(Factory):
         return StreamProtocol(self._listener)
 
 
+@dataclass(eq=False)
 class ConnectFactory(ClientFactory):
     """Opens one connection."""
 
+    link: StreamProtocol
+    to: Address
+    failed: Callable[[str], None]
+    """Is called with the reason, worded as by Serf's agents, if connecting fails."""
+    packet_size_max: int | None = None
+    """See `limit_segments`."""
+
     noisy = False
-
-    def __init__(
-        self,
-        link: StreamProtocol,
-        to: Address,
-        failed: Callable[[str], None],
-        packet_size_max: int | None = None,
-    ) -> None:
-        """`failed` is called with the reason, worded as by Serf's agents, if connecting fails.
-
-        The connection keeps to `packet_size_max`; see `limit_segments`.
-        """
-        self._link = link
-        self._to = to
-        self._failed = failed
-        self._packet_size_max = packet_size_max
 
     def startedConnecting(self, connector: Any) -> None:
         # Twisted has made the socket, and connects it in the reactor's next iteration.
         with suppress(AttributeError):  # it could make none, and will report that
-            limit_segments(connector.transport.getHandle(), self._packet_size_max)
+            limit_segments(connector.transport.getHandle(), self.packet_size_max)
 
     def buildProtocol(self, addr: IAddress | None) -> StreamProtocol:
-        return self._link
+        return self.link
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
-        self._failed(f"dial tcp {self._to}: {_connect_error(reason)}")
+        self.failed(f"dial tcp {self.to}: {_connect_error(reason)}")
 
 
 def _connect_error(reason: Failure) -> str:

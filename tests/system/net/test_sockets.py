@@ -17,7 +17,7 @@ from serfd.base.denials import REMEDY
 from serfd.base.errors import ConfigError, UnavailableError
 from serfd.system.net.sockets import (
     bind_gossip,
-    bind_tcp,
+    bind_ip,
     bind_unix,
     find_group,
     resolve_address,
@@ -27,6 +27,10 @@ from serfd.system.net.transport import peer_address
 from tests.programs import lacking
 
 HOST = "127.0.0.1"
+
+
+def bind_tcp(host, port):
+    return bind_ip("rpc_addr", host, port, socket.SOCK_STREAM)
 
 
 def ports(*bound: socket.socket) -> list[int]:
