@@ -45,9 +45,10 @@ class Plugin(FilePlugin):
                 )
 
     def renderer(self, settings: Settings) -> "Block":
-        name = self.agent.plugin
-        log = self.agent.logger
-        return Block(name, settings.domain, allow_empty=settings.allow_empty, log=log)
+        agent = self.agent
+        return Block(
+            agent.plugin, settings.domain, allow_empty=settings.allow_empty, log=agent.logger
+        )
 
 
 class Block:
@@ -65,7 +66,8 @@ class Block:
         before, after = self._around(old or b"")
         lines = self._lines(members, names_in(before + after))
         # The block is rightly empty if its names have lines outside it, as Debian gives this host.
-        if not (self._allow_empty or any(map(self._has_host_name, members))):
+        has_names = any(self._is_valid(member) and self._names(member.name) for member in members)
+        if not (self._allow_empty or has_names):
             raise RenderError("no member has a usable host name")
         block = b"\n".join([self._begin, *(line.encode() for line in lines), self._end, b""])
         # A last line without a line break would run into the block.
@@ -96,7 +98,7 @@ class Block:
         lines: list[str] = []
         left_out: dict[str, str] = {}
         for member in members:
-            if len(member.addr) not in (4, 16) or not is_host_name(self._with_domain(member.name)):
+            if not self._is_valid(member):
                 left_out[member.name] = "is not a host name"
                 continue
             both = self._names(member.name)
@@ -115,9 +117,8 @@ class Block:
         self._warned_of = set(left_out)
         return lines
 
-    def _has_host_name(self, member: Member) -> bool:
-        is_valid = len(member.addr) in (4, 16) and is_host_name(self._with_domain(member.name))
-        return is_valid and bool(self._names(member.name))
+    def _is_valid(self, member: Member) -> bool:
+        return len(member.addr) in (4, 16) and is_host_name(self._with_domain(member.name))
 
     def _with_domain(self, name: str) -> str:
         is_inside = name.lower().endswith(f".{self._domain.lower()}")

@@ -14,6 +14,7 @@ Except `port` and `port_tag`, the settings are those of all plugins that write f
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Annotated, ClassVar, Literal
 
 import msgspec
@@ -82,20 +83,16 @@ def _addresses(members: Sequence[Member]) -> frozenset[tuple[bytes, int]]:
     return frozenset((member.addr, member.port) for member in members)
 
 
+@dataclass(eq=False, repr=False)
 class Targets:
     """The content of the file."""
 
-    def __init__(
-        self,
-        settings: Plugin.Settings,
-        log: logging.Logger,
-        catalog: Callable[[], Catalog] = Catalog,
-        living: Callable[[], frozenset[tuple[bytes, int]]] = frozenset,
-    ) -> None:
-        self._living = living
-        self._catalog = catalog
-        self._settings = settings
-        self._log = log
+    settings: Plugin.Settings
+    log: logging.Logger
+    catalog: Callable[[], Catalog] = Catalog
+    living: Callable[[], frozenset[tuple[bytes, int]]] = frozenset
+
+    def __post_init__(self) -> None:
         self._warned_of: set[str] = set()
 
     def __call__(self, members: Sequence[Member], me: Member, old: bytes | None) -> bytes:
@@ -103,15 +100,15 @@ class Targets:
         groups: list[Mapping[str, object]] = []
         left_out: dict[str, str] = {}
         # A dead host whose address has passed to another would be scraped, and seem to be up.
-        living = self._living()
+        living = self.living()
         members = [
             member
             for member in members
             if _is_alive(member) or (member.addr, member.port) not in living
         ]
-        if self._settings.port is None and not self._settings.port_tag:
-            instances = self._catalog().instances(members, self._settings.service)
-            if "health=critical" in self._settings.exclude:
+        if self.settings.port is None and not self.settings.port_tag:
+            instances = self.catalog().instances(members, self.settings.service)
+            if "health=critical" in self.settings.exclude:
                 instances = [instance for instance in instances if instance.service.is_healthy]
             groups = [*prometheus_instances(instances)]
             members = ()  # the instances are the targets, so the loop below adds none
@@ -119,15 +116,15 @@ class Targets:
             try:
                 groups.append(
                     prometheus_group(
-                        member, port=self._settings.port, port_tag=self._settings.port_tag
+                        member, port=self.settings.port, port_tag=self.settings.port_tag
                     )
                 )
             except ValueError as error:
                 left_out[member.name] = str(error)
         for name, why in left_out.items():
             if name not in self._warned_of:
-                self._log.warning("leaving out %r: %s", name, why)
+                self.log.warning("leaving out %r: %s", name, why)
         self._warned_of = set(left_out)
-        if not (groups or self._settings.allow_empty):
+        if not (groups or self.settings.allow_empty):
             raise RenderError("no member has a port")
         return msgspec.json.format(msgspec.json.encode(groups)) + b"\n"

@@ -150,9 +150,8 @@ class Container(NamedTuple):
     @property
     def has_labels(self) -> bool:
         """Whether the container has a label or variable that may declare a service instance."""
-        labels = self.labels
         return bool(self.variables) or any(
-            label.startswith(("serfd.", "SERVICE_")) for label in labels
+            label.startswith(("serfd.", "SERVICE_")) for label in self.labels
         )
 
     @property
@@ -261,7 +260,7 @@ class Engine:
                     if len(rest) > EVENT_MAX:
                         raise EngineError(f"an event is longer than {EVENT_MAX:,} bytes")
                     for line in filter(bytes.strip, lines):
-                        happened(_event(subject, _decoded(line, responses.EventLine)))
+                        happened(_event(subject, line))
         except OSError as error:
             raise EngineError(error.strerror or str(error)) from None
 
@@ -275,8 +274,7 @@ class Engine:
         # Podman 4.3 returns nothing if `until` has passed.
         span = f"{int(since)}&stream=false" if self.is_podman else f"1&until={until:.9f}"
         body = await self._get(f"/events?since={span}&filters={filters}")
-        lines = filter(bytes.strip, body.split(b"\n"))
-        return [_event("container", _decoded(line, responses.EventLine)) for line in lines]
+        return [_event("container", line) for line in filter(bytes.strip, body.split(b"\n"))]
 
     async def _is_stopped_by_user(self, container: Container) -> bool:
         """Whether an ended container has Podman's mark `StoppedByUser`, and lacked it before.
@@ -409,7 +407,8 @@ def _is_gateway(ip: str, addresses: responses.AddressRange) -> bool:
         return False
 
 
-def _event(subject: str, event: responses.EventLine) -> EngineEvent:
+def _event(subject: str, line: bytes) -> EngineEvent:
+    event = _decoded(line, responses.EventLine)
     actor = event.actor.id
     attributes = event.actor.attributes or {}
     time = event.time_nano / 1e9

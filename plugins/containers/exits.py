@@ -8,6 +8,7 @@ another process, or of none.
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -39,27 +40,29 @@ class Exits:
                 )
 
 
+@dataclass(eq=False, repr=False)
 class _Process:
     """Twisted's IReadDescriptor for a pidfd, which becomes readable when its process ends."""
 
-    def __init__(self, reactor: Any, descriptor: int, exited: Callable[[], None]) -> None:
-        self._reactor = reactor
-        self._descriptor = descriptor
-        self._exited = exited
-        reactor.addReader(self)
+    reactor: Any
+    descriptor: int
+    exited: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self.reactor.addReader(self)
 
     def close(self) -> None:
-        if self._descriptor >= 0:
-            self._reactor.removeReader(self)
-            os.close(self._descriptor)
-            self._descriptor = -1
+        if self.descriptor >= 0:
+            self.reactor.removeReader(self)
+            os.close(self.descriptor)
+            self.descriptor = -1
 
     def fileno(self) -> int:
-        return self._descriptor
+        return self.descriptor
 
     def doRead(self) -> None:
         self.close()
-        self._exited()
+        self.exited()
 
     def connectionLost(self, reason: object) -> None:
         """The reactor stops, or newer kernels say that the process has been reaped already."""

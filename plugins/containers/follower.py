@@ -58,9 +58,10 @@ class Follower:
     def __init__(self, agent: Agent, changed: Callable[[], None]) -> None:
         self._agent = agent
         self._changed = changed
-        self.containers: Mapping[str, Container] | None = None
-        """The latest details of the running containers, by id; None until the engine first
-        answers."""
+        self.containers: Mapping[str, Container] = {}
+        """The latest details of the running containers, by id."""
+        self.has_compared = False
+        """Whether the engine has answered a whole comparison, so that `containers` is known."""
         self.ended = Ended()
         self.signs = StopSigns()
         self._past_events_since = inf
@@ -117,7 +118,7 @@ class Follower:
 
         Each id maps to the reactor time until which the container counts as stopping.
         """
-        return self._signals.stopping(self.containers or {}, self._now)
+        return self._signals.stopping(self.containers, self._now)
 
     def unreadable(self) -> dict[str, str]:
         """Return why the engine gives no details of some containers in its list, by their names."""
@@ -141,17 +142,14 @@ class Follower:
                 raise
             except EngineError as error:
                 self.signs.note_lost_connection()
-                self._fail(str(error))
+                if str(error) != self.outage:
+                    self.outage = str(error)
+                    self._changed()
             except Exception as error:  # noqa: BLE001 - the instances must not go stale unnoticed
                 self._agent.logger.error("a comparison failed", extra={"details": Failure()})
                 self._agent.failed(repr(error))
             failures = 1 if self._now - began > RETRY.longest else failures + 1
             await self._agent.sleep(RETRY.pause(failures))
-
-    def _fail(self, why: str) -> None:
-        if why != self.outage:
-            self.outage = why
-            self._changed()
 
     async def _follow_events(self, engine: Engine, interval: float) -> None:
         """Keep the containers up to date with the engine, until it ends its stream of events."""
@@ -214,7 +212,7 @@ class Follower:
                 elif self._poll_at(engine) <= self._now:
                     if await self._list(engine) != self._listed:
                         self._compare_at = self._now
-                elif self.containers is not None and self._survey_at <= self._now:
+                elif self.has_compared and self._survey_at <= self._now:
                     self._survey_at = self._now + interval
                     await self._survey(engine)
                 elif self.ended.to_read_when_idle:
@@ -261,7 +259,7 @@ class Follower:
         if action == "cleanup" and container in self.ended.containers:
             self._changed()
         if action == "kill" and signal:
-            self._signals.sent(container, (self.containers or {}).get(container), signal, self._now)
+            self._signals.sent(container, self.containers.get(container), signal, self._now)
             if container in self.stopping():
                 self.signs.unconfirmed_stops.add(container)
                 self._changed()
@@ -316,7 +314,7 @@ class Follower:
         """Read one container's details, and plan a comparison if they have changed."""
         if later := self._look_times.pop(container)[1:]:
             self._look_times[container] = later
-        known = self.containers or {}
+        known = self.containers
         if container not in known:
             return
         # After an error, the comparison finds out whether the container or the engine is at fault.
@@ -338,7 +336,7 @@ class Follower:
         """
         details = await engine.inspect(container)
         is_running = details is not None and details.is_running
-        known = (self.containers or {}).get(container)
+        known = self.containers.get(container)
         if known and not is_running:
             self.ended.left_the_list(known)
         self.ended.described(container, details)
@@ -370,7 +368,7 @@ class Follower:
         Docker sends its event first, then stores the container, and only then lists it. A request
         for the details waits for all that.
         """
-        for container in sorted(awaited.keys() - (self.containers or {}).keys()):
+        for container in sorted(awaited.keys() - self.containers.keys()):
             with suppress(EngineError):
                 if container not in self._unreadable and await self._inspect(engine, container):
                     lists = self._started_but_unlisted.setdefault(container, awaited[container] + 1)
@@ -385,12 +383,10 @@ class Follower:
         }
         self._listed = listed
         found = {
-            identity: known
-            for identity, known in (self.containers or {}).items()
-            if identity in listed
+            identity: known for identity, known in self.containers.items() if identity in listed
         }
-        if len(found) < len(self.containers or ()):  # at once: reading details may take long
-            for known in (self.containers or {}).values():
+        if len(found) < len(self.containers):  # at once: reading details may take long
+            for known in self.containers.values():
                 if known.id not in found:
                     self.ended.left_the_list(known)
             self.containers = dict(found)
@@ -421,12 +417,13 @@ class Follower:
         self.ended.to_read_next.difference_update(listed)
         self.ended.keep_only_ended(found)
         # Publish the running containers before the ended ones are read, which may take long.
-        if self.containers is not None and self.ended.to_read_next:
+        if self.has_compared and self.ended.to_read_next:
             self.containers = found
             self._changed()
         for container in sorted(self.ended.to_read_next):
             await self._read_ended(engine, container)
         self.containers = found
+        self.has_compared = True
         engine.keep_networks(found.values())
         if not self._unreadable:
             self._retry_unreadable_at = inf

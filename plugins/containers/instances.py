@@ -8,11 +8,11 @@ from serfd.hooks import ProvidedInstance
 
 from .crashes import Crash
 from .engine import Container
+from .label_values import LabelError
 from .labels import Declared, declared_by_labels
 from .ports import Endpoint, Ports
 from .registrator import declared_for_registrator
 from .traefik import routed_ports, tags_for_traefik
-from .values import LabelError
 
 
 class Offer(NamedTuple):

@@ -9,9 +9,7 @@ import msgspec
 from serfd.hooks import ServiceSettings, later_fields
 
 from .engine import Container
-from .ports import NO_PORT, Endpoint, Ports
-from .traefik import default_port
-from .values import (
+from .label_values import (
     TRUTH,
     LabelError,
     boolean,
@@ -21,6 +19,8 @@ from .values import (
     split_tags,
     unquoted,
 )
+from .ports import NO_PORT, Endpoint, Ports
+from .traefik import default_port
 
 _LABEL = re.compile(r"serfd\.(?:([0-9]+)\.)?(.*)", re.DOTALL)
 _LATER = {field.name: field.type for field in msgspec.structs.fields(later_fields(ServiceSettings))}

@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
 from .engine import EVERYWHERE, Binding, Container
-from .values import LabelError
+from .label_values import LabelError
 
 NO_PORT = "none"
 """The value of `serfd.port` for an instance that accepts no connections, such as a worker."""

@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from .engine import Container
+from .label_values import TRUTH, LabelError, printable, service_name, split_tags, unquoted
 from .labels import Declared, url
 from .ports import Endpoint, Ports
-from .values import TRUTH, LabelError, printable, service_name, split_tags, unquoted
 
 _NAME = re.compile("SERVICE_(?:([0-9]+)_)?(.+)", re.DOTALL)
 _OWN_KEYS = ("name", "id", "tags")

@@ -3,8 +3,8 @@
 import re
 from collections.abc import Mapping
 
+from .label_values import printable, unquoted
 from .ports import Ports
-from .values import printable, unquoted
 
 _PORT_LABEL = re.compile(
     r"traefik\.(http|tcp|udp)\.services\.[^.]+\.loadbalancer\.server\.port", re.IGNORECASE

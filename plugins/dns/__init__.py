@@ -18,7 +18,7 @@ Words:
 import re
 from collections.abc import Iterable, Mapping
 from ipaddress import ip_address, ip_network
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import Annotated, Literal
 
 from serfd.hooks import (
     NOT_WELL,
@@ -37,12 +37,10 @@ from serfd.hooks import (
 
 from .answers import HOSTS_MAX, Responder
 from .records import Options
+from .recursors import Recursors
 from .server import Network, Server
 from .this_machine import is_loopback
 from .zone import Rules
-
-if TYPE_CHECKING:
-    from .recursors import Recursors
 
 DOMAIN_SIZE_MAX = 200
 """Characters of a domain. The names of members must fit before it."""
@@ -186,31 +184,26 @@ class Plugin:
     def start(self) -> None:
         """Listen. Raises ConfigError if the address is not available."""
         settings = self._settings
-        self._responder = responder = Responder(
+        recursors = None
+        if settings.recursors:
+            recursors = Recursors(self._agent, self._agent.reactor, recursor_addresses(settings))
+            self._agent.at_stop(recursors.close)
+        self._responder = Responder(
             self._agent,
             rules(settings),
             options(settings),
             is_sorted=settings.sort == "rtt",
             fails_if_isolated=settings.when_isolated == "fail",
             rng=self._agent.random,
-            recursors=self._recursors(),
+            recursors=recursors,
         )
         allowed = networks("allow", settings.allow)
         recursive = networks("allow_recursion", settings.allow_recursion)
         self.server = Server(
-            self._agent, responder, allowed, recursive if settings.recursors else ()
+            self._agent, self._responder, allowed, recursive if settings.recursors else ()
         )
         address = self.server.listen(settings.listen)
         self._agent.logger.info("answering queries for %s at %s", settings.domain, address)
-
-    def _recursors(self) -> "Recursors | None":
-        if not self._settings.recursors:
-            return None
-        from .recursors import Recursors
-
-        recursors = Recursors(self._agent, self._agent.reactor, recursor_addresses(self._settings))
-        self._agent.at_stop(recursors.close)
-        return recursors
 
 
 # Settings as the other modules need them.

@@ -6,7 +6,7 @@ this module caches the result.
 
 from collections.abc import Sequence
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 
@@ -14,12 +14,10 @@ from serfd.hooks import Agent, Selection, Status
 
 from .messages import IN, MESSAGE_SIZE_MAX, Answer, Code, Kind, Name, Refusal, Request, read, refuse
 from .records import ADDRESSES, REFUSED, SERVFAIL, Found, Options, Records
+from .recursion import Recursion
+from .recursors import Recursors
+from .replies import Reply
 from .zone import ALL_MEMBERS, Host, Rules, Zone
-
-if TYPE_CHECKING:  # imported only with `recursors`
-    from .recursion import Recursion
-    from .recursors import Recursors
-    from .replies import Reply
 
 KEPT_SIZE_MAX = 4 << 20
 """The approximate limit for cached records and answers, in bytes."""
@@ -69,7 +67,7 @@ class Responder:
         is_sorted: bool,
         fails_if_isolated: bool,
         rng: Random,
-        recursors: "Recursors | None" = None,
+        recursors: Recursors | None = None,
     ) -> None:
         """With `is_sorted`, the nearest members come first; otherwise their order is random."""
         self._agent = agent
@@ -84,11 +82,7 @@ class Responder:
             self._zone, options, serial=lambda: alive.version, order=self._choose_and_order
         )
         self._addresses_max = options.addresses_max
-        self._recursion: Recursion | None = None
-        if recursors is not None:
-            from . import recursion
-
-            self._recursion = recursion.Recursion(self._records, recursors)
+        self._recursion = Recursion(self._records, recursors) if recursors else None
         self._answers: dict[tuple[bytes, int, bool], Answer] = {}
         """By the query without its ID, the most bytes of its answer, and `may_recurse`."""
         self._found: dict[tuple[Name, int], Found] = {}
@@ -137,7 +131,7 @@ class Responder:
         # The second argument rotates the cached records, so that clients spread over the members.
         return answer.encode(id_, 0.0 if self._is_sorted else self._rng.random())
 
-    def _resolved(self, result: "Found | Reply", id_: bytes, request: Request, size: int) -> bytes:
+    def _resolved(self, result: Found | Reply, id_: bytes, request: Request, size: int) -> bytes:
         if not isinstance(result, Found):
             self._agent.metrics.count("forwarded")
             return result.passed_on(id_, request, size)

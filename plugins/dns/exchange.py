@@ -97,8 +97,7 @@ class Exchange(DatagramProtocol):
 
     def _stream_ended(self, message: bytes) -> None:
         reply = self._read(message)
-        is_complete = reply is not None and not reply.is_truncated
-        self.end(reply if reply is not None and is_complete else "no valid reply over TCP")
+        self.end("no valid reply over TCP" if reply is None or reply.is_truncated else reply)
 
     def _close_udp(self) -> None:
         udp, self._udp = self._udp, None

@@ -41,7 +41,7 @@ class Lookup:
         }
         """The exchanges with the recursors that may still answer."""
         self._turns = deque(self._exchanges)
-        self._last_asked: Address | None = None
+        self._last_asked = self._turns[0]
         self._deadline = Timer(reactor, self._end)
         self._interval = Timer(reactor, self._interval_over)
 
@@ -64,7 +64,6 @@ class Lookup:
         self._exchanges[recursor].ask()
 
     def _interval_over(self) -> None:
-        assert self._last_asked is not None
         self.failures[self._last_asked] = SILENT
         self._ask_next()
 

@@ -7,6 +7,7 @@ name below the one that got no reply. If a query for that name arrives here, it 
 
 import math
 import secrets
+from dataclasses import dataclass
 from typing import Any
 
 from serfd.hooks import Address, Agent, NodeProblem, ProblemSlot
@@ -19,14 +20,16 @@ TEST_INTERVAL = 30.0
 """Seconds between two tests of one recursor."""
 
 
+@dataclass(eq=False, repr=False)
 class LoopTest:
     """Tests one recursor. A loop is a problem in `status` until a later test finds none."""
 
-    def __init__(self, agent: Agent, reactor: Any, recursor: Address) -> None:
-        self._agent = agent
-        self._reactor = reactor
-        self._recursor = recursor
-        self._problem = ProblemSlot(agent.report_problem)
+    agent: Agent
+    reactor: Any
+    recursor: Address
+
+    def __post_init__(self) -> None:
+        self._problem = ProblemSlot(self.agent.report_problem)
         self._tested_at = -math.inf
         self._lookup: Lookup | None = None
         self._has_come_back = False
@@ -39,7 +42,7 @@ class LoopTest:
 
     def suspect(self, question: Question) -> None:
         """The recursor has not answered this question: test it, unless that was just done."""
-        if not self.has_found_loop and self._reactor.seconds() >= self._tested_at + TEST_INTERVAL:
+        if not self.has_found_loop and self.reactor.seconds() >= self._tested_at + TEST_INTERVAL:
             self._test(question)
 
     def recognizes(self, name: Name) -> bool:
@@ -59,10 +62,10 @@ class LoopTest:
     def _test(self, question: Question) -> None:
         name = (secrets.token_hex(8).encode(), *question.name)
         if len(encode_labels(name)) < NAME_SIZE_MAX:
-            self._tested_at = self._reactor.seconds()
+            self._tested_at = self.reactor.seconds()
             self._has_come_back = False
             test = Question(name, question.kind)
-            self._lookup = Lookup(self._reactor, [self._recursor], test, self._tested)
+            self._lookup = Lookup(self.reactor, [self.recursor], test, self._tested)
             self._lookup.start()
 
     def _tested(self, lookup: Lookup) -> None:
@@ -70,11 +73,11 @@ class LoopTest:
         if not self._has_come_back:
             self._problem.set(None)
             return
-        cause = f"{self._agent.plugin}: the recursor {self._recursor} passes queries back to serfd"
+        cause = f"{self.agent.plugin}: the recursor {self.recursor} passes queries back to serfd"
         if not self.has_found_loop:
-            self._agent.logger.warning("the recursor %s passes queries back", self._recursor)
+            self.agent.logger.warning("the recursor %s passes queries back", self.recursor)
         remedy = "in recursors, name the servers of your network, not a resolver that asks serfd"
         self._problem.set(NodeProblem("recursor", cause, remedy))
         # Test again later, to see the loop end. `[1:]` drops the random label that `_test` added.
         question = Question(lookup.question.name[1:], lookup.question.kind)
-        self._repetition = self._reactor.callLater(TEST_INTERVAL, self._test, question)
+        self._repetition = self.reactor.callLater(TEST_INTERVAL, self._test, question)

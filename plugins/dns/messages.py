@@ -198,8 +198,8 @@ def srv(*, weight: int, port: int, target: bytes) -> bytes:
 def txt(text: bytes) -> bytes:
     """Encode the content of a TXT record, in several strings if it is too long for one."""
     starts = range(0, len(text) or 1, STRING_SIZE_MAX)
-    parts = [text[start : start + STRING_SIZE_MAX] for start in starts]
-    return b"".join([bytes((len(part),)) + part for part in parts])
+    # Each string has its length before it, as a label does.
+    return encode_labels([text[start : start + STRING_SIZE_MAX] for start in starts])
 
 
 def soa(server: bytes, mailbox: bytes, *, serial: int) -> bytes:
@@ -224,7 +224,7 @@ class Section(NamedTuple):
     def of(cls, records: Iterable[bytes]) -> "Section":
         """Return a section with these records."""
         all_ = tuple(records)
-        sizes = [len(encoded) for encoded in all_]
+        sizes = list(map(len, all_))
         return cls(all_, sum(sizes), max(sizes, default=0))
 
     def fitting(self, room: int) -> int:

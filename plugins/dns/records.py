@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
 from serfd.hooks import Instance
@@ -65,22 +66,17 @@ REFUSED = Found(Code.REFUSED)
 SERVFAIL = Found(Code.SERVFAIL)
 
 
+@dataclass(eq=False, repr=False)
 class Records:
     """Encodes the records that are asked for."""
 
-    def __init__(
-        self,
-        zone: Zone,
-        options: Options,
-        *,
-        serial: Callable[[], int],
-        order: Callable[[Sequence[Host]], Sequence[Host]],
-    ) -> None:
-        """`serial` returns the domain's version; `order` puts the members of an answer in order."""
-        self._zone = zone
-        self._options = options
-        self._serial = serial
-        self._order = order
+    zone: Zone
+    options: Options
+    _: KW_ONLY
+    serial: Callable[[], int]
+    """Returns the domain's version."""
+    order: Callable[[Sequence[Host]], Sequence[Host]]
+    """Puts the members of an answer in order."""
 
     def find(self, name: Name, kind: int) -> Found:
         """Return the records of a name in lower case; refuse names of other domains."""
@@ -106,17 +102,17 @@ class Records:
 
     def _domain_of(self, name: Name) -> Name:
         return next(
-            (domain for domain in self._options.domains if name[-len(domain) :] == domain), ()
+            (domain for domain in self.options.domains if name[-len(domain) :] == domain), ()
         )
 
     def _find(self, labels: Name, domain: Name, kind: int) -> Found:
         """Return the records of a name in a domain; `labels` come before the domain."""
         # A compression pointer to the domain, which is the end of the question's name.
         end = reference(len(encode_labels(labels)))
-        authority = record(end, Kind.SOA, self._options.ttl, self._soa(end))
+        authority = record(end, Kind.SOA, self.options.ttl, self._soa(end))
         if not labels and kind in (Kind.SOA, Kind.ANY):
             # Any change of a member changes the serial.
-            self._zone.dependencies.add(ALL_MEMBERS)
+            self.zone.dependencies.add(ALL_MEMBERS)
             return Found(Code.NOERROR, Section.of([authority]))
         if not labels and kind == Kind.NS:
             return self._name_server()
@@ -134,12 +130,12 @@ class Records:
     def _group(self, labels: Name) -> Sequence[Host] | Code:
         """Return the hosts behind the labels before a domain, or the code for a missing name."""
         # Remove the optional `DATACENTER` or `DATACENTER.dc` before the domain.
-        if datacenter := self._options.datacenter:
+        if datacenter := self.options.datacenter:
             if labels[-1:] == (b"dc",) and datacenter != b"dc":
                 labels = labels[:-1]
             if labels[-1:] == (datacenter,):
                 labels = labels[:-1]
-        group = self._zone.find(labels)
+        group = self.zone.find(labels)
         if group is not None:
             return group
         # In a name such as `web.service.other`, the last label names another datacenter.
@@ -154,9 +150,9 @@ class Records:
         """
         direct = [host for host in group if host.record_type in ADDRESSES]
         if group and not direct:
-            target = self._target(self._order(group)[0], self._domain_of(aliases.target))
-            return self.follow(aliases.to(target, self._options.ttl), kind)
-        hosts = self._order([host for host in direct if kind in (host.record_type, Kind.ANY)])
+            target = self._target(self.order(group)[0], self._domain_of(aliases.target))
+            return self.follow(aliases.to(target, self.options.ttl), kind)
+        hosts = self.order([host for host in direct if kind in (host.record_type, Kind.ANY)])
         # Several members may share an address.
         answers = dict.fromkeys(self._address(aliases.owner, host) for host in hosts)
         return Found(Code.NOERROR, Section.of(answers), aliases=aliases.records)
@@ -170,27 +166,27 @@ class Records:
         name = decode_name(host.address)
         if len(name) != 1:
             return name
-        if members := self._zone.find((*name, b"node")):
-            return decode_name(self._zone.name_of(members[0], encode_labels(domain) + ROOT))
+        if members := self.zone.find((*name, b"node")):
+            return decode_name(self.zone.name_of(members[0], encode_labels(domain) + ROOT))
         return name
 
     def _of_group(
         self, group: Sequence[Host], kind: int, domain: bytes
     ) -> tuple[Iterable[bytes], Iterable[bytes]]:
         """Return the answers and the additional records for a type other than an address."""
-        ttl = self._options.ttl
+        ttl = self.options.ttl
         if kind == Kind.TXT:
             # Only members have TXT records, one for each tag. Instances have none.
-            hosts = self._order([host for host in group if host.service is None])
+            hosts = self.order([host for host in group if host.service is None])
             tags = [f"{tag}={value}" for host in hosts for tag, value in host.member.tags.items()]
             encoded = [tag.encode("utf-8", "surrogateescape") for tag in tags]
             return [record(SAME, Kind.TXT, ttl, txt(tag)) for tag in encoded], ()
         if kind == Kind.SRV:
             # Maps each SRV record to the address record of its target, or to b"" if it has none.
             pairs = {}
-            for host in self._order(list(filter(_has_srv, group))):
+            for host in self.order(list(filter(_has_srv, group))):
                 assert host.service is not None
-                target = self._zone.name_of(host, domain)
+                target = self.zone.name_of(host, domain)
                 weight = Instance(host.member, host.service).weight
                 content = srv(weight=weight, port=host.service.port, target=target)
                 # Twisted's DNS client reads at most 1,000 compression pointers, so the address
@@ -218,22 +214,22 @@ class Records:
 
     def _address(self, owner: bytes, host: Host) -> bytes:
         assert host.record_type is not None
-        return record(owner, host.record_type, self._options.ttl, host.address)
+        return record(owner, host.record_type, self.options.ttl, host.address)
 
     def _reverse_name(self, host: Host, domain: bytes) -> bytes:
         if host.service:
             name = host.service.name.lower()
-            if self._zone.fits(name, "service"):
+            if self.zone.fits(name, "service"):
                 return encode_labels([*name.encode().split(b"."), b"service"]) + domain
-        return self._zone.name_of(host, domain)
+        return self.zone.name_of(host, domain)
 
     def _soa(self, end: bytes) -> bytes:
-        return soa(_NS + end, _HOSTMASTER + end, serial=self._serial())
+        return soa(_NS + end, _HOSTMASTER + end, serial=self.serial())
 
     def _name_server(self) -> Found:
         """Return this node as the domain's name server. The question's name is the domain."""
-        answer = record(SAME, Kind.NS, self._options.ttl, _NS + SAME)
-        hosts = self._zone.find((b"ns",)) or ()
+        answer = record(SAME, Kind.NS, self.options.ttl, _NS + SAME)
+        hosts = self.zone.find((b"ns",)) or ()
         additional = [self._address(_NS + SAME, host) for host in hosts]
         return Found(Code.NOERROR, Section.of([answer]), Section.of(additional))
 
@@ -242,17 +238,17 @@ class Records:
 
         A resolver that asks several servers then tries the next one.
         """
-        group = self._zone.at(reverse_address(name))
+        group = self.zone.at(reverse_address(name))
         if group is None:
             return REFUSED
-        domain = encode_labels(self._options.domains[0]) + ROOT
+        domain = encode_labels(self.options.domains[0]) + ROOT
         if kind in (Kind.PTR, Kind.ANY):
             names = [self._reverse_name(host, domain) for host in group]
-            answers = [record(SAME, Kind.PTR, self._options.ttl, target) for target in names]
+            answers = [record(SAME, Kind.PTR, self.options.ttl, target) for target in names]
             return Found(Code.NOERROR, Section.of(dict.fromkeys(answers)))
         return Found(
             Code.NOERROR,
-            authority=record(SAME, Kind.SOA, self._options.ttl, self._soa(domain)),
+            authority=record(SAME, Kind.SOA, self.options.ttl, self._soa(domain)),
         )
 
 

@@ -1,5 +1,7 @@
 """`Recursion`: which queries need a recursor, and what becomes of its reply."""
 
+from dataclasses import dataclass
+
 from twisted.internet.defer import Deferred
 
 from .aliases import Aliases
@@ -11,12 +13,12 @@ from .replies import Question, Reply
 _NOT_FORWARDED = (Kind.OPT, Kind.IXFR, Kind.AXFR)
 
 
+@dataclass(eq=False, repr=False)
 class Recursion:
     """Completes aliases of outside names, and forwards the queries that serfd would refuse."""
 
-    def __init__(self, records: Records, recursors: Recursors) -> None:
-        self._records = records
-        self._recursors = recursors
+    records: Records
+    recursors: Recursors
 
     def is_needed(self, request: Request, found: Found) -> bool:
         """Whether to ask a recursor, although serfd itself has `found` something."""
@@ -35,10 +37,10 @@ class Recursion:
         """Return the records for the answer, or a reply that the client gets as it is."""
         aliases = found.unfinished
         if aliases is None:
-            asked = self._recursors.ask(Question.of(request))
+            asked = self.recursors.ask(Question.of(request))
             return asked.addCallback(self._forwarded, request)
         kind = Kind.AAAA if request.kind == Kind.AAAA else Kind.A
-        asked = self._recursors.ask(Question(aliases.target, kind))
+        asked = self.recursors.ask(Question(aliases.target, kind))
         return asked.addCallback(self._completed, aliases, kind)
 
     def _forwarded(self, reply: Reply | None, request: Request) -> Found | Reply:
@@ -47,9 +49,9 @@ class Recursion:
             return SERVFAIL
         if request.kind in ADDRESSES:
             aliases = self._followed(reply, Aliases.at(request.name))
-            if self._records.is_own(aliases.target):
+            if self.records.is_own(aliases.target):
                 # The chain ends in serfd's domain, but the name in the question is not serfd's.
-                return self._records.follow(aliases, request.kind)._replace(is_own=False)
+                return self.records.follow(aliases, request.kind)._replace(is_own=False)
         return reply
 
     def _completed(self, reply: Reply | None, aliases: Aliases, kind: Kind) -> Found:
@@ -57,8 +59,8 @@ class Recursion:
         if reply is None:
             return SERVFAIL
         aliases = self._followed(reply, aliases)
-        if aliases.is_too_long or self._records.is_own(aliases.target):
-            return self._records.follow(aliases, kind)
+        if aliases.is_too_long or self.records.is_own(aliases.target):
+            return self.records.follow(aliases, kind)
         addresses = reply.addresses(aliases.target, kind).items()
         answers = [record(aliases.owner, kind, ttl, address) for address, ttl in addresses]
         return Found(Code(reply.code), Section.of(answers), aliases=aliases.records)
@@ -67,7 +69,7 @@ class Recursion:
         """Add the reply's aliases, up to a name of serfd's: of these, a recursor knows nothing."""
         known = reply.aliases()
         while aliases.target in known:
-            if aliases.is_too_long or self._records.is_own(aliases.target):
+            if aliases.is_too_long or self.records.is_own(aliases.target):
                 break
             aliases = aliases.to(*known[aliases.target])
         return aliases

@@ -15,6 +15,7 @@ import re
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
 from serfd.hooks import Agent, Member, Selection, Service, ServiceRule, Watch
@@ -70,27 +71,29 @@ class Rules(NamedTuple):
     """Bytes of the longest domain, encoded."""
 
 
+@dataclass(eq=False, repr=False)
 class Zone:
     """The names that exist now."""
 
-    def __init__(self, agent: Agent, alive: Watch, rules: Rules) -> None:
-        self._agent = agent
-        self._alive = alive
-        self._rules = rules
+    agent: Agent
+    alive: Watch
+    rules: Rules
+
+    def __post_init__(self) -> None:
         self._has_logged_name = False
         self.hosts_examined = 0
         self.dependencies: set[str | None] = set()
         """The nodes and services on which cached answers depend. The cache's owner clears it."""
-        self._catalog = agent.catalog
+        self._catalog = self.agent.catalog
 
     def has_changed(self) -> bool:
         """Whether anything in `dependencies` has changed since the last call."""
-        before, self._catalog = self._catalog, self._agent.catalog
+        before, self._catalog = self._catalog, self.agent.catalog
         # Build the two usual indexes now, so that they grow with the cluster, not within a lookup.
         for keys_of in (_other_names, self._catalog.names_of):
-            self._alive.grouped(keys_of)
+            self.alive.grouped(keys_of)
         # Each change is a member before and after, with None where it was not among the living.
-        changed = [member for both in self._alive.changes().values() for member in both if member]
+        changed = [member for both in self.alive.changes().values() for member in both if member]
         return before is not self._catalog or any(
             self.dependencies
             & {ALL_MEMBERS, member.name, *_other_names(member), *before.names_of(member)}
@@ -107,7 +110,7 @@ class Zone:
     def at(self, address: str) -> Group:
         """Return the members at an address in hexadecimal digits, or else the instances."""
         self.dependencies.add(ALL_MEMBERS)
-        members = self._alive.grouped(_addresses).get(address, {}).values()
+        members = self.alive.grouped(_addresses).get(address, {}).values()
         found = [
             host for member in members for host in _hosts(member) if host.address.hex() == address
         ]
@@ -126,7 +129,7 @@ class Zone:
                 return encode_labels([*name.encode().split(b"."), b"node"]) + domain
             if not self._has_logged_name:
                 self._has_logged_name = True
-                self._agent.logger.warning(
+                self.agent.logger.warning(
                     "%r cannot be a host name: SRV and PTR records call such members %s.addr",
                     host.member.name,
                     host.address.hex(),
@@ -135,7 +138,7 @@ class Zone:
 
     def fits(self, name: str, top: str) -> bool:
         """Whether other programs accept `NAME.TOP.DOMAIN` as a host name. RFC 1123, 2.1."""
-        size = len(f".{name}.{top}") + self._rules.domain_size
+        size = len(f".{name}.{top}") + self.rules.domain_size
         return size <= NAME_SIZE_MAX and all(map(_HOST_LABEL.fullmatch, name.split(".")))
 
     def _find(self, labels: list[str]) -> Group:
@@ -146,14 +149,14 @@ class Zone:
             case [*name, "node"]:
                 return self._node(".".join(name))
             case ["ns"]:
-                return self._node(self._agent.name.lower())
+                return self._node(self.agent.name.lower())
             case [*tags, "tag"]:
                 return self._tagged(tags)
             case [address, "addr"]:
                 return self.at(address)
             case ["_serf", "_tcp"]:
                 self.dependencies.add(ALL_MEMBERS)
-                members = self._alive.by_name.values()
+                members = self.alive.by_name.values()
                 return [
                     Host(member, Service(id="", name="", port=member.port)) for member in members
                 ]
@@ -174,24 +177,24 @@ class Zone:
         member = self._member(name)
         if member is not None:
             return [Host(member)]
-        return () if name in self._alive.grouped(_other_names) else None
+        return () if name in self.alive.grouped(_other_names) else None
 
     def _member(self, name: str) -> Member | None:
         """Return the member with this lower-case name; of several, prefer the exact match."""
         self.dependencies.add(name)
-        members = self._alive.by_name
-        others = () if name in members else self._alive.grouped(_other_names).get(name, ())
+        members = self.alive.by_name
+        others = () if name in members else self.alive.grouped(_other_names).get(name, ())
         return members.get(min((other for other in others if other.lower() == name), default=name))
 
     def _service(self, name: str, tag: str = "") -> Group:
         """Return the healthy instances of a service; with `tag`, only those that have it."""
-        catalog = self._agent.catalog
+        catalog = self.agent.catalog
         self.dependencies.add(name)
-        members = self._alive.grouped(catalog.names_of).get(name, {}).values()
+        members = self.alive.grouped(catalog.names_of).get(name, {}).values()
         found = [
             Host(member, service)
             for member in members
-            if self._rules.is_in_services(catalog.as_served(member, name))
+            if self.rules.is_in_services(catalog.as_served(member, name))
             for service in catalog.services_of(member, name)
             if service.is_healthy
         ]
@@ -209,15 +212,15 @@ class Zone:
 
     def _is_above_service(self, name: str) -> bool:
         """Whether the name of some service ends in `.NAME`, so that this name must exist."""
-        catalog = self._agent.catalog
+        catalog = self.agent.catalog
         self.dependencies.add(ALL_MEMBERS)
-        names = (*catalog.named, *self._alive.grouped(catalog.names_of))
+        names = (*catalog.named, *self.alive.grouped(catalog.names_of))
         return any(service.endswith(f".{name}") for service in names)
 
     def _tagged(self, labels: Sequence[str]) -> Group:
         """Return the members with these tags: role=web for `web.role`, and none for `role`."""
         self.dependencies.add(ALL_MEMBERS)
-        members_by_tag = self._alive.grouped(self._tags_of)
+        members_by_tag = self.alive.grouped(self._tags_of)
         # An odd number of labels begins with a TAG alone, and such a name has only names below it.
         backwards = labels[::-1]
         found = [
@@ -231,11 +234,11 @@ class Zone:
             Host(member, service)
             for name, member in min(found, key=len).items()
             if all(name in tagged for tagged in found)
-            for service in self._rules.tagged.services("", member.tags)
+            for service in self.rules.tagged.services("", member.tags)
         ] or None
 
     def _tags_of(self, member: Member) -> Iterator[tuple[str, ...]]:
-        for tag, value in member.tags.items() if self._rules.is_in_services(member) else ():
+        for tag, value in member.tags.items() if self.rules.is_in_services(member) else ():
             yield from ((tag.lower(),), (tag.lower(), value.lower()))
 
 

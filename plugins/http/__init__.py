@@ -44,20 +44,18 @@ from serfd.hooks import (
     hookimpl,
 )
 
-from . import assets
+from . import assets, maintenance, registration, resources
 from .access import RIGHTS, Access, Caller, Right, Rules
 from .check_output import CheckOutput
 from .cluster import Cluster
-from .consul import FAMILIES, ConsulSettings, consul_routes
+from .consul import registration as consul_registration
+from .consul.reads import FAMILIES, Consul, ConsulSettings
 from .directory import Directory
 from .encoding import member_json, payload_json
 from .events import DIFFERENCES_MAX, SERVICE_CHANGED, EventLog, Streams
 from .job_requests import public_payload
 from .listings import Listings
-from .maintenance import Maintenance
 from .reads import Reads
-from .registration import Registration
-from .resources import Resources
 from .router import Router
 from .routes import all_routes
 from .service import HttpService
@@ -186,22 +184,26 @@ class Plugin:
         settings = self._settings
         access = Access(agent.plugin, agent.name, self._rules)
         reads = Reads(agent, self._directory, self._log, self._streams)
-        reads.routes = all_routes(reads, Writes(agent, access, self._streams))
-        reads.routes.append(CheckOutput(agent).route())
-        reads.routes += Registration(agent).routes() + Maintenance(agent).routes()
-        reads.routes += Resources(agent).routes() + Cluster(agent, self._streams).routes()
+        reads.routes = [
+            *all_routes(reads, Writes(agent, access, self._streams)),
+            CheckOutput().route(),
+            *registration.ROUTES,
+            *maintenance.ROUTES,
+            *resources.ROUTES,
+            *Cluster(self._streams).routes(),
+        ]
         if settings.consul is not None:
-            reads.routes += consul_routes(agent, self._directory, settings.consul)
+            reads.routes += Consul(agent, self._directory, settings.consul).routes()
+            reads.routes += consul_registration.ROUTES
         files = assets.load() if settings.ui else {}
         service = HttpService(
             agent, access, Router(reads.routes), files, FAMILIES if settings.consul else ()
         )
         self.server = HttpServer(agent, service.answer, _affordable(LIMITS))
         mode = int(settings.socket_mode, 8)
-        group = settings.socket_group
         for where in settings.listen:
             tls = None if where.startswith("unix:") else settings.tls
-            port = agent.listen(where, self.server, mode=mode, group=group, tls=tls)
+            port = agent.listen(where, self.server, mode=mode, group=settings.socket_group, tls=tls)
             agent.logger.info("serving at %s", port.address)
             if settings.tokens and tls is None and not _LOCAL.match(port.address):
                 agent.logger.warning(

@@ -9,6 +9,7 @@ from itertools import islice
 
 from serfd.hooks import Member
 
+from .encoding import number_in
 from .listings import Listing
 
 REMEMBERED_MAX = 1024
@@ -34,11 +35,8 @@ class ChangeListing(Listing):
 
     def changed_since(self, version: str) -> list[str] | None:
         """Return the members whose parts have changed or gone; None if that is not known."""
-        epoch, _, digits = version.partition("-")
-        if epoch != self._epoch or not (digits.isascii() and digits.isdigit()) or len(digits) > 18:
-            return None
-        known = int(digits)
-        if not self._oldest <= known <= self._latest:
+        known = number_in(version, self._epoch)
+        if known is None or not self._oldest <= known <= self._latest:
             return None
         return sorted(name for name, number in self._changed_in.items() if number > known)
 

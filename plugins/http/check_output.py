@@ -10,7 +10,7 @@ from math import inf
 
 import msgspec
 
-from serfd.hooks import Agent, HttpAnswer, Status, Struct
+from serfd.hooks import HttpAnswer, Status, Struct
 from serfd.hooks._bundled import TIMEOUT, answer_time
 
 from .access import Right
@@ -33,8 +33,7 @@ class UnwellChecks(Struct):
 class CheckOutput:
     """Sends the query `_checks` about instances, and `_health` about the member's own checks."""
 
-    def __init__(self, agent: Agent) -> None:
-        self._agent = agent
+    def __init__(self) -> None:
         self._asked_at = deque([-inf] * REQUESTS_MAX, REQUESTS_MAX)
 
     def route(self) -> Route:
@@ -50,7 +49,7 @@ class CheckOutput:
         )
 
     async def _answer(self, call: Call) -> HttpAnswer:
-        agent = self._agent
+        agent = call.agent
         (name,) = call.values
         instance = call.option("instance")
         member = agent.member(name)

@@ -1,6 +1,7 @@
 """`/v1/cluster`: what `serfctl status -all` shows, and what `serfctl maint -node` does."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -8,7 +9,6 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from serfd.hooks import (
-    Agent,
     ClusterDeploys,
     ClusterStatus,
     CommandError,
@@ -42,12 +42,11 @@ class DrainBody(UndrainBody, kw_only=True, forbid_unknown_fields=True):
     """Drain even the last instance of a service."""
 
 
+@dataclass(eq=False, repr=False)
 class Cluster:
     """Answers the paths under `/v1/cluster`."""
 
-    def __init__(self, agent: Agent, streams: Streams) -> None:
-        self._agent = agent
-        self._streams = streams
+    streams: Streams
 
     def routes(self) -> list[Route]:
         """Return the routes, with the right that each needs."""
@@ -75,10 +74,10 @@ class Cluster:
         ]  # fmt: skip
 
     async def _status(self, call: Call) -> HttpAnswer:
-        return answer_json(status_for(call.caller, await self._agent.cluster_status()))
+        return answer_json(status_for(call.caller, await call.agent.cluster_status()))
 
     async def _deploys(self, call: Call) -> HttpAnswer:
-        return answer_json(await self._agent.cluster_deploys())
+        return answer_json(await call.agent.cluster_deploys())
 
     def _drain(self, call: Call) -> HttpAnswer:
         wanted = call.body(DrainBody)
@@ -89,17 +88,17 @@ class Cluster:
 
     def _follow(self, call: Call, target: UndrainBody, **order: Any) -> HttpAnswer:
         """Begin a drain or a return; stream its `progress` records, and then `done` or `error`."""
-        member = member_named(self._agent, target.member).name
+        member = member_named(call.agent, target.member).name
         form = format_for(call.request)
         act = partial(
-            self._agent.change_maintenance, member, target.instance, by=call.caller.user, **order
+            call.agent.change_maintenance, member, target.instance, by=call.caller.user, **order
         )
 
         async def report(stream: HttpStream) -> None:
             def write(kind: str, value: object, **more: object) -> None:
                 stream.write(form.record(kind, json_of({kind: value, **more})))
 
-            await self._agent.sleep(0)  # a stream can only be closed after `begin` has returned
+            await call.agent.sleep(0)  # a stream can only be closed after `begin` has returned
             try:
                 write("done", await act(progress=partial(write, "progress")))
             except (CommandError, ValueError) as error:
@@ -107,11 +106,11 @@ class Cluster:
             finally:
                 stream.close()
 
+        def log_failure(why: Failure) -> None:
+            call.agent.logger.error("a drain or a return failed", extra={"details": why})
+
         def begin(stream: HttpStream) -> Callable[[], object]:
-            _ = Deferred.fromCoroutine(report(stream)).addErrback(self._log_failure)
+            _ = Deferred.fromCoroutine(report(stream)).addErrback(log_failure)
             return lambda: None  # a drain goes on without its client
 
-        return self._streams.answer(form, begin)
-
-    def _log_failure(self, why: Failure) -> None:
-        self._agent.logger.error("a drain or a return failed", extra={"details": why})
+        return self.streams.answer(form, begin)

@@ -3,6 +3,7 @@
 import math
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from msgspec import UNSET, structs
@@ -15,7 +16,7 @@ from .listings import WAIT_TIME_MAX, Listing, Listings, Response, json_list
 from .models import MemberJson
 from .router import Call, Refused, seconds_of
 
-FIELDS = tuple(field.name for field in structs.fields(MemberJson))
+FIELDS = MemberJson.__struct_fields__
 STEADY = tuple(name for name in FIELDS if name not in ("rtt_ms", "coordinate"))
 """The fields that a list has by default; the others change all the time."""
 
@@ -54,14 +55,14 @@ class Page(NamedTuple):
         return self.near is None and set(self.fields) <= set(STEADY)
 
 
+@dataclass(eq=False, repr=False)
 class Directory:
     """The members as JSON."""
 
-    def __init__(self, agent: Agent, listings: Listings, epoch: str) -> None:
-        """`epoch` differs in each run of the plugin, so that an earlier run's index never fits."""
-        self._agent = agent
-        self.listings = listings
-        self._epoch = epoch
+    agent: Agent
+    listings: Listings
+    epoch: str
+    """Differs in each run of the plugin, so that an earlier run's index never fits."""
 
     def members(self, call: Call) -> Response:
         """Return the selected members, immediately or when they differ from the client's list."""
@@ -92,7 +93,7 @@ class Directory:
     def describe(self, member: Member, near: str = "") -> MemberJson:
         """Return everything about a member; `near` is by default this node."""
         rtt = self.rtt(member.name, near)
-        coordinate = self._agent.coordinate(member.name)
+        coordinate = self.agent.coordinate(member.name)
         return structs.replace(
             member_json(member),
             rtt_ms=UNSET if rtt is None else rtt,
@@ -101,9 +102,9 @@ class Directory:
 
     def rtt(self, name: str, other: str = "") -> float | None:
         """Return the estimated round trip between two members in milliseconds, if it is known."""
-        if name == (other or self._agent.name):
+        if name == (other or self.agent.name):
             return 0.0  # coordinates alone would say more than 0, and others could seem nearer
-        rtt = self._agent.rtt(name, other)
+        rtt = self.agent.rtt(name, other)
         return None if rtt is None else round(rtt * 1000, 3)
 
     def nearest(self, names: Iterable[str], near: str) -> list[str]:
@@ -128,7 +129,7 @@ class Directory:
             body = json_list([listing.parts[name] for name in names])
         # Python's hash of bytes has 64 bits, and clients cannot predict it.
         return (
-            f"{self._epoch}-{hash((len(listing.parts), more, body)) % 2**64:x}",
+            f"{self.epoch}-{hash((len(listing.parts), more, body)) % 2**64:x}",
             more,
             names,
             body,
@@ -140,7 +141,7 @@ class Directory:
             near = page.near or ""
             fields = page.fields or (*STEADY, "rtt_ms")
             names = sorted(names) if page.near is None else self.nearest(sorted(names), near)
-            members = filter(None, map(self._agent.member, names))
+            members = filter(None, map(self.agent.member, names))
             body = json_of([_only(fields, self.describe(member, near)) for member in members])
         head = b'{"index":"%s","total":%d%s' % (version.encode(), len(listing.parts), more)
         return version, b"".join((head, b',"members":', body, b"}\n"))

@@ -1,5 +1,6 @@
 """Values as JSON. Names, tags and payloads come from strangers, and may not be UTF-8."""
 
+import re
 from base64 import b64encode
 from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
@@ -82,6 +83,12 @@ def time_json(at: float | None = None) -> str:
     """`2026-11-30T16:28:15.123Z`, by default now."""
     moment = datetime.now(UTC) if at is None else datetime.fromtimestamp(at, UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def number_in(version: str, epoch: str) -> int | None:
+    """Return the N of a client's `EPOCH-N`; None if it has another epoch, or another form."""
+    found = re.fullmatch(f"{epoch}-([0-9]{{1,18}})", version)
+    return int(found[1]) if found else None
 
 
 def _readable(value: Any) -> Any:

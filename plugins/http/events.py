@@ -10,10 +10,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from serfd.hooks import Agent, HttpAnswer, HttpRequest, HttpStream
+from serfd.hooks import Agent, HttpAnswer, HttpRequest, HttpStream, Timer
 
 from .access import Caller, Right
-from .encoding import json_of, time_json
+from .encoding import json_of, number_in, time_json
 from .router import Refused
 
 HISTORY_MAX = 1024
@@ -133,10 +133,9 @@ class Streams:
     """The open streams. Each regularly gets a keepalive record."""
 
     def __init__(self, agent: Agent) -> None:
-        self._agent = agent
         self._open: dict[HttpStream, Callable[[], bytes]] = {}
         """Each with the function that returns its keepalive record."""
-        self._is_timed = False
+        self._timer = Timer.in_plugin(agent, self._keep_alive)
 
     def answer(
         self,
@@ -152,9 +151,7 @@ class Streams:
         self.check_room()
 
         def start(stream: HttpStream) -> Callable[[], object]:
-            if not self._is_timed:
-                self._is_timed = True
-                self._agent.later(KEEPALIVE_INTERVAL, self._keep_alive)
+            self._timer.set_within(KEEPALIVE_INTERVAL)
             self._open[stream] = idle or form.idle
             end = begin(stream)
 
@@ -175,9 +172,8 @@ class Streams:
     def _keep_alive(self) -> None:
         for stream, idle in tuple(self._open.items()):
             stream.write(idle())
-        self._is_timed = bool(self._open)
-        if self._is_timed:
-            self._agent.later(KEEPALIVE_INTERVAL, self._keep_alive)
+        if self._open:
+            self._timer.set(KEEPALIVE_INTERVAL)
 
 
 class EventLog:
@@ -282,11 +278,8 @@ class EventLog:
 
     def _missed(self, since: str) -> Sequence[Record] | None:
         """Return the records after this id; None if some are no longer stored."""
-        epoch, _, digits = since.rpartition("-")
-        if epoch != self._epoch or not (digits.isascii() and digits.isdigit()) or len(digits) > 18:
-            return None
-        number = int(digits)
+        number = number_in(since, self._epoch)
         oldest = self._last - len(self._records)
-        if not oldest <= number <= self._last:
+        if number is None or not oldest <= number <= self._last:
             return None
         return list(self._records)[number - oldest :]

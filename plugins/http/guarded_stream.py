@@ -1,6 +1,7 @@
 """Streams that end with the session of their client."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from serfd.hooks import Agent, HttpAnswer, HttpStream
 
@@ -13,17 +14,17 @@ def guarded(agent: Agent, answer: HttpAnswer, is_allowed: Callable[[], bool]) ->
     return answer._replace(stream=lambda stream: begin(_GuardedStream(agent, stream, is_allowed)))
 
 
+@dataclass(eq=False, repr=False)
 class _GuardedStream:
-    def __init__(self, agent: Agent, stream: HttpStream, is_allowed: Callable[[], bool]) -> None:
-        self._agent = agent
-        self._stream = stream
-        self._is_allowed = is_allowed
+    agent: Agent
+    stream: HttpStream
+    is_allowed: Callable[[], bool]
 
     def write(self, data: bytes) -> None:
-        if self._is_allowed():
-            self._stream.write(data)
+        if self.is_allowed():
+            self.stream.write(data)
         else:
-            self._agent.later(0, self.close)  # a stream can only be closed after it has begun
+            self.agent.later(0, self.close)  # a stream can only be closed after it has begun
 
     def close(self) -> None:
-        self._stream.close()
+        self.stream.close()

@@ -8,6 +8,7 @@ wait. `Listings` connects both to the changes of the members.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeAlias
 
@@ -119,43 +120,29 @@ class Listing:
                 self.size += 2 * (len(new) - len(old))  # once more in the body
 
 
-class ListingCache:
-    """Keeps listings by their keys, and evicts those that were used least recently.
+class ListingCache(dict[Hashable, Listing]):
+    """The listings by their keys; the most recently used comes last, and the first is evicted.
 
     A listing for which a request waits is never evicted.
     """
 
-    def __init__(self) -> None:
-        self._listings: dict[Hashable, Listing] = {}
-        """The most recently used comes last."""
-        self.size = 0
-        """Bytes of all listings; whoever changes the size of one adds the difference."""
-
-    def __len__(self) -> int:
-        return len(self._listings)
-
-    def values(self) -> Collection[Listing]:
-        """Return the listings."""
-        return self._listings.values()
-
-    def items(self) -> list[tuple[Hashable, Listing]]:
-        """Return a copy of the keys and their listings, so that the caller may drop some."""
-        return list(self._listings.items())
+    size = 0
+    """Bytes of all listings; whoever changes the size of one adds the difference."""
 
     def use(self, cache_key: Hashable, make: Callable[[], Listing], now: float) -> Listing:
         """Return the listing for a key, which `make` creates if none is kept."""
-        listing = self._listings.pop(cache_key, None) or make()
-        self._listings[cache_key] = listing
+        listing = self.pop(cache_key, None) or make()
+        self[cache_key] = listing
         listing.used_at = now
         return listing
 
     def drop(self, cache_key: Hashable) -> None:
         """Forget the listing for a key."""
-        self.size -= self._listings.pop(cache_key).size
+        self.size -= self.pop(cache_key).size
 
     def drop_abandoned(self, now: float) -> None:
         """Drop the listings that no client follows and that describe nothing as it is now."""
-        for cache_key, listing in self.items():
+        for cache_key, listing in list(self.items()):
             is_followed = listing.used_at >= now - WAIT_TIME_MAX or listing.waits
             if not is_followed and (listing.outdated or not listing.parts):
                 self.drop(cache_key)
@@ -164,9 +151,7 @@ class ListingCache:
         """Evict other listings until the limits are kept. Raises Refused if that is impossible."""
         while len(self) > KEPT_MAX or self.size > max(KEPT_SIZE_MAX, wanted.size):
             idle = (
-                key
-                for key, listing in self._listings.items()
-                if not listing.waits and listing is not wanted
+                key for key, listing in self.items() if not listing.waits and listing is not wanted
             )
             oldest = next(idle, None)
             if oldest is None:
@@ -176,26 +161,24 @@ class ListingCache:
             raise Refused(429, f"limit reached: watched lists take {WATCHED_SIZE_MAX >> 20} MiB")
 
 
+@dataclass(eq=False, repr=False)
 class LongPolls:
     """Holds the requests that wait for a listing, and answers them when it is ready or has changed.
 
     The listings that need work take turns, one in each iteration of the reactor.
     """
 
-    def __init__(
-        self, reactor: Any, follow: Callable[[], None], advance: Callable[[Listing], bool]
-    ) -> None:
-        """`follow` is called before each turn, to outdate the parts of members that have changed.
+    reactor: Any
+    follow: Callable[[], None]
+    """Is called before each turn, to outdate the parts of members that have changed."""
+    advance: Callable[[Listing], bool]
+    """Works on a listing, and returns whether it is up to date. It may raise Refused."""
 
-        `advance` works on a listing, and returns whether it is up to date. It may raise Refused.
-        """
-        self._reactor = reactor
-        self._follow = follow
-        self._advance = advance
+    def __post_init__(self) -> None:
         self._waiting_requests = 0
         self._due: dict[Listing, None] = {}
         """The listings that wait for a turn, in the order of their turns."""
-        self._turns = Wakeup(reactor)
+        self._turns = Wakeup(self.reactor)
 
     def wait(
         self, listing: Listing, is_known: Callable[[Listing], bool] | None, seconds: float
@@ -214,7 +197,7 @@ class LongPolls:
         def forget(result: Any) -> Any:
             self._waiting_requests -= 1
             del listing.waits[wait]
-            listing.used_at = self._reactor.seconds()
+            listing.used_at = self.reactor.seconds()
             if timer.active():
                 timer.cancel()
             return result
@@ -222,7 +205,7 @@ class LongPolls:
         wait: Deferred[Listing] = Deferred()
         listing.waits[wait] = is_known
         self._waiting_requests += 1
-        timer = self._reactor.callLater(max(seconds, 0), expire)
+        timer = self.reactor.callLater(max(seconds, 0), expire)
         self.schedule(listing)
         return wait.addBoth(forget)
 
@@ -230,7 +213,7 @@ class LongPolls:
         """Give a listing a turn soon, if a request waits for it."""
         if listing.waits:
             if not self._due:
-                self._reactor.callLater(0, self._take_turn)
+                self.reactor.callLater(0, self._take_turn)
             self._due[listing] = None
 
     async def until_answered(self, member: str) -> None:
@@ -243,14 +226,14 @@ class LongPolls:
 
     def _take_turn(self) -> None:
         """Work on one listing, and leave the others to later iterations of the reactor."""
-        self._follow()
+        self.follow()
         listing = next(iter(self._due))
         del self._due[listing]
         self._turns.wake()
         if self._due:
-            self._reactor.callLater(0, self._take_turn)
+            self.reactor.callLater(0, self._take_turn)
         try:
-            if not (listing.waits and self._advance(listing)):
+            if not (listing.waits and self.advance(listing)):
                 return self.schedule(listing)
         except Refused as refusal:
             for wait in tuple(listing.waits):
@@ -339,7 +322,7 @@ class Listings:
         if catalog is not self._catalog:
             self._catalog = catalog
             self.watch.grouped(catalog.names_of)  # so that it grows with the cluster
-            for cache_key, listing in self._kept.items():
+            for cache_key, listing in list(self._kept.items()):
                 listing.is_touched = listing.topics is not None
                 self._outdate(cache_key, listing, [*listing.parts, *self._candidates(listing)])
         if not (changes and self._kept):
@@ -354,7 +337,7 @@ class Listings:
                 services.update(catalog.names_of(member) & listed)
             for service in services:
                 by_service.setdefault(service, []).append(name)
-        for cache_key, listing in self._kept.items():
+        for cache_key, listing in list(self._kept.items()):
             if names := list(filter(listing.may_have, by_service.get(listing.service, ()))):
                 self._outdate(cache_key, listing, names)
         self._touch(catalog, changes.values())
@@ -381,11 +364,9 @@ class Listings:
     def _advance(self, listing: Listing) -> bool:
         """Encode one slice, and return whether the list is up to date. Raises Refused."""
         self._kept.make_room(listing)
-        if listing.needs_trust and self._fails_if_isolated:
-            trust = self._agent.trust
-            if not trust:
-                # After an error, clients keep the list that they have.
-                raise Refused(503, f"the list may be incomplete: {trust.reason}")
+        if listing.needs_trust and self._fails_if_isolated and not self._agent.trust:
+            # After an error, clients keep the list that they have.
+            raise Refused(503, f"the list may be incomplete: {self._agent.trust.reason}")
         if listing.outdated:
             members = self.watch.by_name
             size_before = listing.size

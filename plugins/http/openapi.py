@@ -1,6 +1,6 @@
 """`/openapi.json`, generated from the table that answers requests."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -25,16 +25,16 @@ READ_ERRORS = (400, 401, 403, 404, 421, 429, 503)
 WRITE_ERRORS = (400, 401, 403, 404, 409, 413, 415, 421, 429)
 
 
-def describe(routes: Iterable[Route], version: str) -> Mapping[str, Any]:
+def describe(routes: Sequence[Route], version: str) -> Mapping[str, Any]:
     """Return the description of these routes, OpenAPI 3.1."""
-    routes = list(routes)
     types = [
         type_ for route in routes for type_ in (route.body, route.returns) if type_ is not None
     ]
+    types.append(Problem)
     schemas, components = msgspec.json.schema_components(
-        [*types, Problem], ref_template="#/components/schemas/{name}", schema_hook=_duration
+        types, ref_template="#/components/schemas/{name}", schema_hook=_duration
     )
-    by_type = dict(zip(map(repr, [*types, Problem]), schemas, strict=True))
+    by_type = dict(zip(map(repr, types), schemas, strict=True))
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, by_type)
@@ -64,6 +64,7 @@ def _operation(route: Route, schemas: Mapping[str, Any]) -> Mapping[str, Any]:
     error = {"application/problem+json": {"schema": schemas[repr(Problem)]}}
     parts = [part[1:-1] for part in route.path.split("/") if part.startswith("{")]
     schema = {} if route.returns is None else {"schema": schemas[repr(route.returns)]}
+    content = dict.fromkeys(route.media, schema)
     described: dict[str, Any] = {
         "summary": route.summary,
         "parameters": [
@@ -71,10 +72,7 @@ def _operation(route: Route, schemas: Mapping[str, Any]) -> Mapping[str, Any]:
             *(_parameter("query", name, text) for name, text in route.options.items()),
         ],
         "responses": {
-            str(route.code): {
-                "description": "Success.",
-                "content": {media: schema for media in route.media},
-            },
+            str(route.code): {"description": "Success.", "content": content},
             **{
                 str(code): {"description": ERRORS[code], "content": error}
                 for code in (READ_ERRORS if route.method == "GET" else WRITE_ERRORS)
@@ -83,7 +81,6 @@ def _operation(route: Route, schemas: Mapping[str, Any]) -> Mapping[str, Any]:
         "x-right": route.right.text,
     }
     if route.returns is Readiness:
-        content = {media: schema for media in route.media}
         described["responses"]["503"] = {"description": "Not ready.", "content": content}
     if route.right is not Right.NONE:
         described["security"] = [{"token": []}]

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from math import inf
@@ -48,21 +49,23 @@ from .withheld import history_text_for, plugin_for, require_name, status_for, wi
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
 
 
+@dataclass(eq=False, repr=False)
 class Reads:
     """Answers the requests that change nothing."""
 
-    def __init__(self, agent: Agent, directory: Directory, log: EventLog, streams: Streams) -> None:
-        self._agent = agent
-        self._directory = directory
-        self._log = log
-        self._streams = streams
+    agent: Agent
+    directory: Directory
+    log: EventLog
+    streams: Streams
+
+    def __post_init__(self) -> None:
         self.routes: list[Route] = []
         """All paths, for `openapi`."""
         self._description: HttpAnswer | None = None
 
     def status(self, call: Call) -> HttpAnswer:
         """Return a summary of this node and its cluster."""
-        agent = self._agent
+        agent = self.agent
         counts = agent.status_counts()
         # Missing members have failed, or are expected back from a reboot. Take those that the
         # member list does not show as failed, because they have left or serfd has restarted.
@@ -79,7 +82,7 @@ class Reads:
             encrypted=agent.stats()["serf"]["encrypted"] == "true",
             # `if status` leaves out the status `none`.
             members={status.text: counts[status] for status in Status if status},
-            last_event=self._log.last_id,
+            last_event=self.log.last_id,
             plugins=[PluginState(plugin.name, plugin.state) for plugin in agent.plugins()],
             problems=agent.problems(),
             missing_instances=list(map(instance_json, agent.catalog.instances(gone))) or UNSET,
@@ -93,17 +96,17 @@ class Reads:
 
     def stats(self, call: Call) -> HttpAnswer:
         """Return the figures of `serfctl info`."""
-        stats = self._agent.stats()
+        stats = self.agent.stats()
         return answer_json(stats if call.caller.right >= Right.ADMIN else public_stats(stats))
 
     def plugins(self, call: Call) -> HttpAnswer:
         """Return the figures of `serfctl plugins`."""
-        plugins = [plugin_for(call.caller, plugin) for plugin in self._agent.plugins()]
+        plugins = [plugin_for(call.caller, plugin) for plugin in self.agent.plugins()]
         return answer_json(Plugins(plugins))
 
     def metrics(self, call: Call) -> HttpAnswer:
         """Return all metrics."""
-        metrics = self._agent.metrics.all()
+        metrics = self.agent.metrics.all()
         samples = {
             name: Sample(sum(sample.buckets), sample.sum, sample.unit)
             for name, sample in metrics.samples.items()
@@ -116,31 +119,31 @@ class Reads:
 
     def ready(self, call: Call) -> HttpAnswer:
         """Return whether this node is a working member of its cluster; if not, the reason."""
-        reason = why_not_ready(self._agent)
+        reason = why_not_ready(self.agent)
         return answer_json(Readiness(not reason, reason), 503 if reason else 200)
 
     def openapi(self, call: Call) -> HttpAnswer:
         """Return the description of the API."""
         if self._description is None:  # takes some milliseconds, and anybody may ask for it
-            self._description = answer_json(describe(self.routes, self._agent.version))
+            self._description = answer_json(describe(self.routes, self.agent.version))
         return self._description
 
     # Members.
 
     def members(self, call: Call) -> Response:
         """Return the selected members."""
-        return self._directory.members(call)
+        return self.directory.members(call)
 
     def member(self, call: Call) -> HttpAnswer:
         """Return one member."""
-        return answer_json(self._directory.describe(member_named(self._agent, *call.values)))
+        return answer_json(self.directory.describe(member_named(self.agent, *call.values)))
 
     def rtt(self, call: Call) -> HttpAnswer:
         """Return the estimated round trip between two members."""
-        source, to = (call.option(name) or self._agent.name for name in ("from", "to"))
+        source, to = (call.option(name) or self.agent.name for name in ("from", "to"))
         for name in (source, to):
-            member_named(self._agent, name)
-        rtt = self._directory.rtt(source, to)
+            member_named(self.agent, name)
+        rtt = self.directory.rtt(source, to)
         if rtt is None:
             raise Refused(404, "the round trip is not known yet", hint="try again in a minute")
         return answer_json(RoundTrip(source, to, rtt))
@@ -153,7 +156,7 @@ class Reads:
 
         def encode(member: Member) -> bytes:
             # Without its brackets, since the listing joins all members' parts into one list.
-            found = self._agent.catalog.instances(filter(Catalog.LISTED, [member]), name)
+            found = self.agent.catalog.instances(filter(Catalog.LISTED, [member]), name)
             return json_of(
                 [instance_json(instance) for instance in found if wants_all or instance.is_healthy]
             )[1:-1]
@@ -162,7 +165,7 @@ class Reads:
             body = b'{"index":"%d","instances":%s}\n' % (listing.index, listing.body)
             return HttpAnswer(200, JSON, body, CURRENT)
 
-        listings = self._directory.listings
+        listings = self.directory.listings
         wait = call.option("wait", "0s")
         if "since" not in call.options:
             return listings.answer(
@@ -205,8 +208,8 @@ class Reads:
                 return b""
             # `as_served` shows a critical member as a warning if it is the last resort for the
             # service, so that it remains a target.
-            if has_service and wanted(self._agent.catalog.as_served(member, service)):
-                found = self._agent.catalog.instances([member], service)
+            if has_service and wanted(self.agent.catalog.as_served(member, service)):
+                found = self.agent.catalog.instances([member], service)
                 if needs_health:
                     found = [instance for instance in found if instance.service.is_healthy]
                 return json_of(prometheus_instances(found))[1:-1]
@@ -215,7 +218,7 @@ class Reads:
                     return json_of(prometheus_group(member, port=number, port_tag=port_tag))
             return b""
 
-        return self._directory.listings.answer(
+        return self.directory.listings.answer(
             (wanted, port, port_tag, service, displaced),
             lambda: Listing(encode, service=service, has_remembered=True),
             lambda listing: HttpAnswer(200, JSON, listing.body, CURRENT),
@@ -223,7 +226,7 @@ class Reads:
 
     def _displaced(self) -> frozenset[str]:
         """Return the absent members whose address a living one has: they would seem to be up."""
-        agent = self._agent
+        agent = self.agent
         absent = [*agent.members(status=Status.FAILED), *agent.missing_members()]
         if not absent:
             return frozenset()
@@ -238,7 +241,7 @@ class Reads:
         limit = call.number("limit", 1000)
         seconds = seconds_of(since, inf) if since else None
         try:
-            reading = self._agent.history(call.option("member"), since=seconds, limit=limit)
+            reading = self.agent.history(call.option("member"), since=seconds, limit=limit)
         except ValueError as error:
             raise Refused(400, str(error)) from None
 
@@ -262,7 +265,7 @@ class Reads:
 
         def respond(snapshot: bytes | None) -> HttpAnswer:
             begin = partial(
-                self._log.follow,
+                self.log.follow,
                 wanted=wanted,
                 form=form,
                 since=since,
@@ -270,9 +273,9 @@ class Reads:
                 snapshot=snapshot,
                 caller=call.caller,
             )
-            return self._streams.answer(form, begin, lambda: form.idle(self._log.last_id))
+            return self.streams.answer(form, begin, lambda: form.idle(self.log.last_id))
 
-        return self._directory.snapshot(respond) if has_snapshot else respond(None)
+        return self.directory.snapshot(respond) if has_snapshot else respond(None)
 
     def follow_log(self, call: Call) -> HttpAnswer:
         """Return a stream of log lines."""
@@ -288,14 +291,14 @@ class Reads:
         def begin(stream: HttpStream) -> Callable[[], object]:
             def write(lines: Sequence[str]) -> None:
                 if call.caller.right < Right.ADMIN:
-                    lines = public_log(self._agent, map(without_script_output, lines))
+                    lines = public_log(self.agent, map(without_script_output, lines))
                 stream.write(
                     b"".join(form.record("log", json_of({"line": line})) for line in lines)
                 )
 
-            return self._agent.follow_log(write, level)
+            return self.agent.follow_log(write, level)
 
-        return self._streams.answer(form, begin)
+        return self.streams.answer(form, begin)
 
 
 def _changed_instances(since: str, listing: Listing) -> HttpAnswer:

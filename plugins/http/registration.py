@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Literal
 
-from serfd.hooks import Agent, CheckStatus, HttpAnswer, ServiceSettings, Struct
+from serfd.hooks import CheckStatus, HttpAnswer, ServiceSettings, Struct
 
 from .access import Right
 from .encoding import answer_json
@@ -43,48 +43,44 @@ def id_of(call: Call) -> str:
     return call.values[0]
 
 
-class Registration:
-    """Answers the paths under `/v1/instances` and `/v1/checks`."""
+async def _register(call: Call) -> HttpAnswer:
+    with refusals():
+        await call.agent.registry.register(id_of(call), call.body(dict[str, Any]))
+    return answer_json(Done())
 
-    def __init__(self, agent: Agent) -> None:
-        self._agent = agent
 
-    def routes(self) -> list[Route]:
-        """Return the paths."""
-        return [
-            Route(
-                "PUT", "/v1/instances/{id}", Right.WRITE, self._register,
-                "Register an instance of a service on this node, or replace it",
-                body=ServiceSettings, returns=Done,
-            ),
-            Route(
-                "DELETE", "/v1/instances/{id}", Right.WRITE, self._deregister,
-                "Remove a registered instance", returns=Done,
-            ),
-            Route(
-                "GET", "/v1/checks", Right.READ, self._checks,
-                "The checks of this node's instances, with their output", returns=Checks,
-            ),
-            Route(
-                "PUT", "/v1/checks/{id}", Right.WRITE, self._report,
-                "Report the status of a check with a ttl", body=ReportBody, returns=Done,
-            ),
-        ]  # fmt: skip
+async def _deregister(call: Call) -> HttpAnswer:
+    await call.agent.registry.deregister(id_of(call))
+    return answer_json(Done())
 
-    async def _register(self, call: Call) -> HttpAnswer:
-        with refusals():
-            await self._agent.registry.register(id_of(call), call.body(dict[str, Any]))
-        return answer_json(Done())
 
-    async def _deregister(self, call: Call) -> HttpAnswer:
-        await self._agent.registry.deregister(id_of(call))
-        return answer_json(Done())
+def _checks(call: Call) -> HttpAnswer:
+    return answer_json(Checks(call.agent.registry.checks()))
 
-    def _checks(self, call: Call) -> HttpAnswer:
-        return answer_json(Checks(self._agent.registry.checks()))
 
-    def _report(self, call: Call) -> HttpAnswer:
-        report = call.body(ReportBody)
-        with refusals():
-            self._agent.registry.report(id_of(call), report.status, report.note)
-        return answer_json(Done())
+def _report(call: Call) -> HttpAnswer:
+    report = call.body(ReportBody)
+    with refusals():
+        call.agent.registry.report(id_of(call), report.status, report.note)
+    return answer_json(Done())
+
+
+ROUTES = [
+    Route(
+        "PUT", "/v1/instances/{id}", Right.WRITE, _register,
+        "Register an instance of a service on this node, or replace it",
+        body=ServiceSettings, returns=Done,
+    ),
+    Route(
+        "DELETE", "/v1/instances/{id}", Right.WRITE, _deregister,
+        "Remove a registered instance", returns=Done,
+    ),
+    Route(
+        "GET", "/v1/checks", Right.READ, _checks,
+        "The checks of this node's instances, with their output", returns=Checks,
+    ),
+    Route(
+        "PUT", "/v1/checks/{id}", Right.WRITE, _report,
+        "Report the status of a check with a ttl", body=ReportBody, returns=Done,
+    ),
+]  # fmt: skip

@@ -6,7 +6,7 @@ from typing import Literal
 
 from msgspec import structs
 
-from serfd.hooks import Agent, HttpAnswer, Struct
+from serfd.hooks import HttpAnswer, Struct
 
 from .access import Right
 from .encoding import answer_json, time_json
@@ -54,36 +54,16 @@ class MoveBody(Struct, kw_only=True, forbid_unknown_fields=True):
     timeout: str = "60s"
 
 
-class Resources:
-    """Lists and moves resources."""
+async def _list(call: Call) -> HttpAnswer:
+    found = await call.agent.resources.survey()
+    return answer_json(ResourceList([*map(_json, found.resources)], found.silent, found.older))
 
-    def __init__(self, agent: Agent) -> None:
-        self._agent = agent
 
-    def routes(self) -> list[Route]:
-        """Return the routes, with the right that each needs."""
-        return [
-            Route(
-                "GET", "/v1/resources", Right.READ, self._list,
-                "The resources of the cluster, each with its holder and its voters",
-                returns=ResourceList,
-            ),
-            Route(
-                "POST", "/v1/resources/move", Right.ADMIN, self._move,
-                "Hand a resource over to a member and wait; if that fails, the status is 409",
-                body=MoveBody, returns=ResourceJson,
-            ),
-        ]  # fmt: skip
-
-    async def _list(self, call: Call) -> HttpAnswer:
-        found = await self._agent.resources.survey()
-        return answer_json(ResourceList([*map(_json, found.resources)], found.silent, found.older))
-
-    async def _move(self, call: Call) -> HttpAnswer:
-        wanted = call.body(MoveBody)
-        timeout = seconds_of(wanted.timeout, math.inf)
-        moved = await self._agent.resources.move(wanted.name, wanted.to, timeout=timeout)
-        return answer_json(_json(moved))
+async def _move(call: Call) -> HttpAnswer:
+    wanted = call.body(MoveBody)
+    timeout = seconds_of(wanted.timeout, math.inf)
+    moved = await call.agent.resources.move(wanted.name, wanted.to, timeout=timeout)
+    return answer_json(_json(moved))
 
 
 def _json(resource: Struct) -> ResourceJson:
@@ -91,3 +71,17 @@ def _json(resource: Struct) -> ResourceJson:
     since = None if fields["since"] is None else time_json(fields["since"])
     names = {field: fields[field] or None for field in ("holder", "returns_to")}
     return ResourceJson(**{**fields, **names, "since": since})
+
+
+ROUTES = [
+    Route(
+        "GET", "/v1/resources", Right.READ, _list,
+        "The resources of the cluster, each with its holder and its voters",
+        returns=ResourceList,
+    ),
+    Route(
+        "POST", "/v1/resources/move", Right.ADMIN, _move,
+        "Hand a resource over to a member and wait; if that fails, the status is 409",
+        body=MoveBody, returns=ResourceJson,
+    ),
+]  # fmt: skip

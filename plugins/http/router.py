@@ -1,12 +1,13 @@
 """The table of paths, which answers requests and describes itself in `/openapi.json`."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from difflib import get_close_matches
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import unquote_to_bytes
 
 import msgspec
 
-from serfd.hooks import HttpAnswer, HttpRequest, parse_duration, problem
+from serfd.hooks import Agent, HttpAnswer, HttpRequest, parse_duration, problem
 
 from .access import Caller, Right
 
@@ -29,6 +30,7 @@ class Refused(Exception):
 class Call(NamedTuple):
     """A request for one of the paths."""
 
+    agent: Agent
     request: HttpRequest
     caller: Caller
     values: Sequence[str]
@@ -100,7 +102,6 @@ class Router:
     """Finds the route for a request."""
 
     def __init__(self, routes: Sequence[Route]) -> None:
-        self.routes = routes
         self._plain: dict[str, dict[str, Route]] = {}
         self._patterns: dict[tuple[str, ...], dict[str, Route]] = {}
         # Longer paths first, because `{id}` in a shorter one matches them too.
@@ -143,8 +144,6 @@ def options_of(request: HttpRequest, known: Mapping[str, str]) -> Mapping[str, S
         if name not in known:
             if not name and not value:
                 continue
-            from difflib import get_close_matches  # only a mistake needs it
-
             near = get_close_matches(name, known, 1)
             there = (
                 f"did you mean {near[0]!r}?" if near else f"there are: {', '.join(known) or '-'}"

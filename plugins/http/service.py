@@ -1,6 +1,7 @@
 """Answers requests: checks the client's right, and finds the route."""
 
 from collections.abc import Awaitable, Container, Mapping
+from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -21,36 +22,27 @@ _ASK_TOKEN = {"WWW-Authenticate": "Bearer"}
 _NOTHING = problem(404, "there is nothing at this path", hint="/openapi.json lists all paths")
 
 
+@dataclass(eq=False, repr=False)
 class HttpService:
     """Answers each request with a file of the dashboard, a route, or another plugin's answer."""
 
-    def __init__(
-        self,
-        agent: Agent,
-        access: Access,
-        router: Router,
-        files: Mapping[str, HttpAnswer],
-        consul_families: Container[str] = (),
-    ) -> None:
-        """`files` are those of the dashboard, by path.
-
-        `consul_families` are the names after `/v1/` that belong to Consul's API. A path there
-        without a route gets the status 501 instead of 404, unless a plugin has that name.
-        """
-        self._consul_families = consul_families
-        self._agent = agent
-        self._access = access
-        self._router = router
-        self._files = files
+    agent: Agent
+    access: Access
+    router: Router
+    files: Mapping[str, HttpAnswer]
+    """Those of the dashboard, by path."""
+    consul_families: Container[str] = ()
+    """The names after `/v1/` that belong to Consul's API. A path there without a route gets the
+    status 501 instead of 404, unless a plugin has that name."""
 
     def answer(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
         """Answer a request, immediately or later."""
-        session = self._caller(request) if self._access.has_session(request) else None
+        session = self._caller(request) if self.access.has_session(request) else None
         try:
             answer = self._answer(request)
         except (Refused, CommandError) as error:
             answer = _refusal(error)
-        cors_headers = self._access.cors(request)
+        cors_headers = self.access.cors(request)
         if isinstance(answer, HttpAnswer):
             return _with(self._guarded(answer, request, session), cors_headers)
         later = answer if isinstance(answer, Deferred) else Deferred.fromCoroutine(answer)  # type: ignore[arg-type]
@@ -73,26 +65,26 @@ class HttpService:
 
         if request.method in READING and answer.stream is None and not is_allowed():
             return problem(401, "the session has ended", headers=_ASK_TOKEN)
-        return guarded(self._agent, answer, is_allowed)
+        return guarded(self.agent, answer, is_allowed)
 
     def _caller(self, request: HttpRequest) -> Caller | None:
-        return self._access.caller(request, self._agent.reactor.seconds())
+        return self.access.caller(request, self.agent.reactor.seconds())
 
     def _answer(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
         if request.path not in OPEN:
-            refusal = self._access.refusal(request)
+            refusal = self.access.refusal(request)
             if refusal is not None:
                 return refusal
-        file = self._files.get(request.path)
+        file = self.files.get(request.path)
         if file is not None and request.method in ("GET", "HEAD"):
             return not_modified_or(request, file)
-        found = self._router.find(request.path)
+        found = self.router.find(request.path)
         if found is None:
             return self._without_route(request)
         route = _route(request, found)
         if route is not None and "token" in route.options and "token=" in request.query:
             request = _with_token(request)
-        if plugin_comes_first(self._agent, request, found.path):
+        if plugin_comes_first(self.agent, request, found.path):
             return self._by_plugin_or_route(request, found)
         return self._by_route(request, found)
 
@@ -105,7 +97,9 @@ class HttpService:
             return problem(405, f"only {allowed['Allow']} can be used here", headers=allowed)
         caller = self._authorized_caller(request, route.right)
         asked = request._replace(user=caller.user)
-        return route.answer(Call(asked, caller, found.values, options_of(request, route.options)))
+        return route.answer(
+            Call(self.agent, asked, caller, found.values, options_of(request, route.options))
+        )
 
     async def _by_plugin_or_route(self, request: HttpRequest, found: Found) -> HttpAnswer:
         own = await self._ask_plugin(request)
@@ -118,8 +112,8 @@ class HttpService:
         name = plugin_name(request)
         if not name:
             return _NOTHING
-        if name in self._consul_families and all(
-            plugin.name != name for plugin in self._agent.plugins()
+        if name in self.consul_families and all(
+            plugin.name != name for plugin in self.agent.plugins()
         ):
             raise Refused(
                 501, "serfd lacks this part of Consul", hint="/openapi.json lists all paths"
@@ -127,8 +121,7 @@ class HttpService:
         if request.method == "OPTIONS":
             # A browser asks this before it lets a page of `origins` send its request.
             return HttpAnswer(204, "", b"")
-        asked = self._ask_plugin(request)
-        return asked.addCallback(lambda answer: _NOTHING if answer is None else answer)
+        return self._ask_plugin(request).addCallback(lambda answer: answer or _NOTHING)
 
     def _ask_plugin(self, request: HttpRequest) -> "Deferred[HttpAnswer | None]":
         """Pass a request for `/v1/NAME/...` to the plugin of that name. Raises Refused."""
@@ -136,7 +129,7 @@ class HttpService:
             request, Right.READ if request.method in READING else Right.WRITE
         )
         name = decoded(plugin_name(request))
-        asked = self._agent.ask_plugin(name, request._replace(user=caller.user))
+        asked = self.agent.ask_plugin(name, request._replace(user=caller.user))
         return asked.addCallback(lambda answer: plugin_answer_for(caller, request.path, answer))
 
     def _authorized_caller(self, request: HttpRequest, needed: Right) -> Caller:

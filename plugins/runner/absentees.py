@@ -5,7 +5,7 @@ serfctl does not know a job's `tags`, so each member that has the job names them
 
 from typing import Final
 
-from serfd.hooks import Agent, Selection, Status
+from serfd.hooks import Agent, Status
 
 from .jobs import Job
 from .run import RunRequest
@@ -30,7 +30,7 @@ def absentees(agent: Agent, job: Job, request: RunRequest) -> dict[str, object]:
             unknown.append(name)
         elif member is not None and member.status is not Status.ALIVE:
             down[name] = member
-    selected = filter(Selection(tags=job.tags), down.values())
+    selected = filter(job.selects, down.values())
     names = sorted({*unknown, *(member.name for member in selected if request.is_for(member))})
     return {"absent": _first_of(names), "absent_total": len(names)} if names else {}
 

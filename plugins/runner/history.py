@@ -41,40 +41,33 @@ class KeptRuns:
         """`on_failures` gets the file of each job's latest failed run, whenever that may be new."""
         self._on_failures = on_failures
         self._agent = agent
-        self._directory = directory
-        self._files = History(directory)
+        self.files = History(directory)
         self._problem = ProblemSlot(agent.report_problem)
         self._disk = DiskDeadline(agent.reactor, self._report_hanging)
 
     async def keep(self, record: EndedRun) -> None:
         """Store the record of a run, or log why that has failed."""
         try:
-            await self._disk.run(self._agent.in_thread, self._files.write, record)
+            await self._disk.run(self._agent.in_thread, self.files.write, record)
         except OSError as error:
             self._agent.logger.error("The output of job %r is lost: %s", record.job, error)
-            failures = {
-                job: file for job, file in self._files.failures.items() if job != record.job
-            }
+            failures = {job: file for job, file in self.files.failures.items() if job != record.job}
             self._on_failures(failures)
         else:
-            self._on_failures(self._files.failures)
+            self._on_failures(self.files.failures)
 
     async def list_failures(self) -> None:
         """Look for the failed runs that were stored before the plugin's start."""
         with suppress(OSError):
-            await self._disk.run(self._agent.in_thread, self._files.find_failures)
-            self._on_failures(self._files.failures)
+            await self._disk.run(self._agent.in_thread, self.files.find_failures)
+            self._on_failures(self.files.failures)
 
     async def read(self, run: str) -> bytes | None:
         """Return the JSON of a run's record, or None if there is none. Raises OSError."""
-        return await self._disk.run(self._agent.in_thread, self._files.read, run)
-
-    def file_of(self, run: str) -> Path:
-        """Return the path of the file that has a run's result and output."""
-        return self._files.file_of(run)
+        return await self._disk.run(self._agent.in_thread, self.files.read, run)
 
     def _report_hanging(self, why: str) -> None:
-        cause = f"cannot keep the output of jobs in {self._directory}: {why}"
+        cause = f"cannot keep the output of jobs in {self.files.directory}: {why}"
         self._problem.set(NodeProblem("file", cause, "check that disk") if why else None)
 
 
@@ -82,7 +75,7 @@ class History:
     """The files of past runs. Its methods block, so they are called in a thread."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self.directory = directory
         self._writing = Lock()
         self._failed_jobs: dict[tuple[float, Path], str] = {}
         """For each file and its date, the job that has failed in that run; empty if none has."""
@@ -95,7 +88,7 @@ class History:
         Raises OSError.
         """
         with self._writing:
-            self._directory.mkdir(mode=0o700, exist_ok=True)
+            self.directory.mkdir(mode=0o700, exist_ok=True)
             file = self.file_of(record.id)
             write_atomically(file, msgspec.json.encode(record))
             with suppress(FileNotFoundError):  # the plugin from before a reload deletes them too
@@ -104,7 +97,7 @@ class History:
     def find_failures(self) -> None:
         """Update `failures` from the files. Raises OSError."""
         with self._writing:
-            self._scan(now=self._directory.stat().st_mtime)
+            self._scan(now=self.directory.stat().st_mtime)
 
     def read(self, run: str) -> bytes | None:
         """Return the stored JSON record of the run with the valid id `run`, or None."""
@@ -115,7 +108,7 @@ class History:
 
     def file_of(self, run: str) -> Path:
         """Return the path of a run's file, without touching the disk."""
-        return self._directory / f"{run}.json"
+        return self.directory / f"{run}.json"
 
     def _delete_old(self, now: float) -> None:
         """Delete records beyond `DAYS_MAX`, and beyond `RUNS_MAX` except each latest failure."""
@@ -127,7 +120,7 @@ class History:
 
     def _scan(self, now: float) -> list[tuple[float, Path]]:
         """Update `failures`, and return all files with their dates, newest first."""
-        dated = [(file.stat().st_mtime, file) for file in self._directory.iterdir()]
+        dated = [(file.stat().st_mtime, file) for file in self.directory.iterdir()]
         # A file from the future was written before the clock was set back, so it is not the newest.
         dated.sort(key=lambda dated_file: (dated_file[0] > now, -dated_file[0], dated_file[1]))
         known = self._failed_jobs

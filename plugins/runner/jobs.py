@@ -12,9 +12,11 @@ from msgspec import structs
 
 from serfd.hooks import (
     Agent,
+    Member,
     Meta,
     OwnedSettings,
     Seconds,
+    Selection,
     Struct,
     install_command,
     matcher,
@@ -189,6 +191,15 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             raise ValueError(
                 "converge repeats signed requests: it excludes unsigned, every and cron"
             )
+
+    @property
+    def service(self) -> str:
+        """The name of the service that it deploys, in lower case; empty without `drain`."""
+        return self.drain.lower()
+
+    def selects(self, member: Member) -> bool:
+        """Whether its `tags` match a member."""
+        return Selection(tags=self.tags)(member)
 
     @property
     def runs_by_itself(self) -> bool:

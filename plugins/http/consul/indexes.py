@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from serfd.hooks import Catalog, Member, Service
 
-from . import values
+from . import encoding
 
 
 class Table(Enum):
@@ -51,7 +51,7 @@ def _by_id(catalog: Catalog, member: Member | None) -> Mapping[str, Service]:
 
 
 def _node(member: Member | None) -> Any:
-    return member and (member.ip, values.node_meta(member))
+    return member and (member.ip, encoding.node_meta(member))
 
 
 def _node_health(member: Member | None) -> Any:

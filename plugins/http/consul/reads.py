@@ -18,10 +18,10 @@ from ..directory import Directory
 from ..encoding import CURRENT, JSON, answer_json, json_of
 from ..listings import WAIT_TIME_MAX, Listing, Response, json_list
 from ..router import Call, Handler, Refused, Route, seconds_of
-from . import values
+from . import encoding
+from .encoding import Json
 from .filters import FILTER, Test, filter_of
 from .indexes import Table, topics_of
-from .values import Json
 
 WAIT = 300
 """Seconds that a request waits by default, as in Consul."""
@@ -139,17 +139,17 @@ class Consul:
         config = {
             "Datacenter": self._dc,
             "NodeName": me.name,
-            "NodeID": values.node_id(me),
+            "NodeID": encoding.node_id(me),
             "Server": False,
             "Version": VERSION,
             "SerfdVersion": self._agent.version,
         }
-        member = values.gossip_member(me)
-        meta = values.node_meta(me)
-        return answer_json({"Config": config, "Member": member, "Meta": meta})
+        return answer_json(
+            {"Config": config, "Member": encoding.gossip_member(me), "Meta": encoding.node_meta(me)}
+        )
 
     def _own_services(self, call: Call) -> HttpAnswer:
-        matches = filter_of(call, values.instance(self._agent.me, _EXAMPLE))
+        matches = filter_of(call, encoding.instance(self._agent.me, _EXAMPLE))
         return answer_json(self._by_id(self._agent.me, matches))
 
     def _own_service(self, call: Call) -> Response:
@@ -183,10 +183,10 @@ class Consul:
         found: list[Json] = [
             {
                 "AggregatedStatus": Instance(me, service).health.replace("maint", "maintenance"),
-                "Service": values.instance(me, service),
+                "Service": encoding.instance(me, service),
                 # The first check, which is left out, is `serfHealth`: whether gossip reaches the
                 # node.
-                "Checks": values.node_checks(me)[1:] + values.service_checks(me, service),
+                "Checks": encoding.node_checks(me)[1:] + encoding.service_checks(me, service),
             }
             for service in self._agent.catalog.services_of(me)
             if call.values[0] == (service.id if is_id else service.name)
@@ -202,22 +202,22 @@ class Consul:
     # The cluster.
 
     def _members(self, call: Call) -> Listing:
-        return Listing(lambda member: json_of(values.gossip_member(member)), needs_trust=False)
+        return Listing(lambda member: json_of(encoding.gossip_member(member)), needs_trust=False)
 
     def _nodes(self, call: Call) -> Listing:
-        matches = filter_of(call, values.node(self._agent.me, self._dc))
-        encode = _encoder(call, lambda member: filter(matches, [values.node(member, self._dc)]))
+        matches = filter_of(call, encoding.node(self._agent.me, self._dc))
+        encode = _encoder(call, lambda member: filter(matches, [encoding.node(member, self._dc)]))
         return Listing(encode, has_remembered=True, topics=_tables(call, Table.NODES))
 
     def _node(self, call: Call) -> Listing:
-        matches = filter_of(call, values.instance(self._agent.me, _EXAMPLE))
+        matches = filter_of(call, encoding.instance(self._agent.me, _EXAMPLE))
         is_list = "/node-services/" in call.request.path
         missing = b'{"Node":null,"Services":null}' if is_list else b"null"
 
         def entries(member: Member) -> list[Json]:
             by_id = self._by_id(member, matches)
             services = list(by_id.values()) if is_list else by_id
-            return [{"Node": values.node(member, self._dc), "Services": services}]
+            return [{"Node": encoding.node(member, self._dc), "Services": services}]
 
         return Listing(
             _encoder(call, entries),
@@ -228,7 +228,7 @@ class Consul:
         )
 
     def _services(self, call: Call) -> Listing:
-        entries = self._instances(call, partial(values.catalog_entry, datacenter=self._dc))
+        entries = self._instances(call, partial(encoding.catalog_entry, datacenter=self._dc))
 
         def tags(member: Member) -> list[tuple[str, Sequence[str]]]:
             return [(entry["ServiceName"], entry["ServiceTags"]) for entry in entries(member)]
@@ -243,15 +243,15 @@ class Consul:
         return Listing(_encoder(call, tags), assemble, has_remembered=True, topics=topics)
 
     def _service(self, call: Call) -> Listing:
-        entries = self._instances(call, partial(values.catalog_entry, datacenter=self._dc))
+        entries = self._instances(call, partial(encoding.catalog_entry, datacenter=self._dc))
         return self._of_instances(call, entries)
 
     def _health(self, call: Call) -> Listing:
         def entry(member: Member, service: Service) -> Json:
             return {
-                "Node": values.node(member, self._dc),
-                "Service": values.instance(member, service),
-                "Checks": values.node_checks(member) + values.service_checks(member, service),
+                "Node": encoding.node(member, self._dc),
+                "Service": encoding.instance(member, service),
+                "Checks": encoding.node_checks(member) + encoding.service_checks(member, service),
             }
 
         return self._of_instances(call, self._instances(call, entry))
@@ -270,7 +270,8 @@ class Consul:
 
     def _by_id(self, member: Member, matches: Test = bool) -> Json:
         found = (
-            values.instance(member, service) for service in self._agent.catalog.services_of(member)
+            encoding.instance(member, service)
+            for service in self._agent.catalog.services_of(member)
         )
         return {instance["ID"]: instance for instance in filter(matches, found)}
 
@@ -306,12 +307,12 @@ class Consul:
         return Listing(_encoder(call, entries), service=name, has_remembered=True, topics=topics)
 
     def _checks(self, call: Call, is_wanted: Test, *, service: str = "", node: str = "") -> Listing:
-        matches = filter_of(call, values.node_checks(self._agent.me)[0])
+        matches = filter_of(call, encoding.node_checks(self._agent.me)[0])
 
         def entries(member: Member) -> list[Json]:
-            checks = values.node_checks(member)
+            checks = encoding.node_checks(member)
             for own_service in member.services:
-                checks += values.service_checks(member, own_service)
+                checks += encoding.service_checks(member, own_service)
             return [check for check in checks if is_wanted(check) and matches(check)]
 
         topics = _tables(call, Table.CHECKS, service=service)

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
-from serfd.hooks import Agent, CheckStatus, HttpAnswer
+from serfd.hooks import CheckStatus, HttpAnswer
 
 from ..access import Right
 from ..encoding import answer_json
@@ -22,6 +22,7 @@ _SHARED = {"token": "the token, instead of a header"} | dict.fromkeys(
     "ignored: this concerns only the node that answers",
 )
 _REPLACE = {"replace-existing-checks": "remove the service's checks that the body lacks"}
+_OBJECT = Mapping[str, Any]
 _NOTE = {"note": "the check's output"}
 _SWITCH = {"enable": "true or false", "reason": "for people"}
 _BOOLEANS = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
@@ -33,101 +34,76 @@ _NO_REASON = (
 Change = Callable[[Call], Awaitable[None] | None]
 
 
-class ConsulRegistration:
-    """Translates Consul's requests into calls of this node's registry of services."""
+def _register(call: Call) -> Awaitable[None]:
+    instance, table = service_table(_fields(call))
+    # `?replace-existing-checks` without a value means true.
+    replace = call.option("replace-existing-checks", "false").lower()
+    keeps_old_checks = replace not in ("", "true")
+    return call.agent.registry.register(
+        instance, table, keep_checks=keeps_old_checks, take_ids=True
+    )
 
-    def __init__(self, agent: Agent) -> None:
-        self._agent = agent
-        self._registry = agent.registry
 
-    def routes(self) -> list[Route]:
-        """Return the paths."""
-        registry = self._registry
-        body = Mapping[str, Any]
-        return [
-            _put("service/register", self._register, "add a service", _REPLACE, body),
-            _put(
-                "service/deregister/{id}", lambda call: registry.deregister(id_of(call)),
-                "remove a service",
-            ),
-            _put("service/maintenance/{id}", self._maintain, "withdraw a service", _SWITCH),
-            _put("maintenance", self._maintain, "withdraw this node", _SWITCH),
-            _put("check/register", self._register_check, "add a check", {}, body),
-            _put(
-                "check/deregister/{id}", lambda call: registry.deregister_check(id_of(call)),
-                "remove a check",
-            ),
-            _put("check/pass/{id}", partial(self._report, "passing"), "report passing", _NOTE),
-            _put("check/warn/{id}", partial(self._report, "warning"), "report a warning", _NOTE),
-            _put("check/fail/{id}", partial(self._report, "critical"), "report critical", _NOTE),
-            _put("check/update/{id}", self._update, "report a status", {}, body),
-            Route(
-                "GET", "/v1/agent/checks", Right.READ, self._checks,
-                "Consul: the checks of this node", options=_SHARED | FILTER, returns=body,
-            ),
-        ]  # fmt: skip
+def _register_check(call: Call) -> Awaitable[None]:
+    fields = _fields(call)
+    instance = fields.take("ServiceID")
+    table = check_table(fields)
+    if not table["name"]:
+        raise Refused(400, "Missing check name")
+    table["id"] = table["id"] or table["name"]
+    return call.agent.registry.register_check(instance, table, take_ids=True)
 
-    def _register(self, call: Call) -> Awaitable[None]:
-        instance, table = service_table(_fields(call))
-        # `?replace-existing-checks` without a value means true.
-        replace = call.option("replace-existing-checks", "false").lower()
-        keeps_old_checks = replace not in ("", "true")
-        return self._registry.register(instance, table, keep_checks=keeps_old_checks, take_ids=True)
 
-    def _register_check(self, call: Call) -> Awaitable[None]:
-        fields = _fields(call)
-        instance = fields.take("ServiceID")
-        table = check_table(fields)
-        if not table["name"]:
-            raise Refused(400, "Missing check name")
-        table["id"] = table["id"] or table["name"]
-        return self._registry.register_check(instance, table, take_ids=True)
+def _maintain(call: Call) -> Awaitable[None]:
+    enable = _BOOLEANS.get(call.option("enable").lower())
+    if enable is None:
+        raise Refused(400, f"enable is {call.option('enable')!r}, expected true or false")
+    instance = id_of(call) if call.values else ""
+    # This raises for anything but an instance's id or the node. `set_maintenance` would also
+    # accept a service's name, which Consul does not.
+    call.agent.registry.check_exists(instance)
+    return call.agent.registry.set_maintenance(
+        instance, enable=enable, reason=call.option("reason")
+    )
 
-    def _maintain(self, call: Call) -> Awaitable[None]:
-        enable = _BOOLEANS.get(call.option("enable").lower())
-        if enable is None:
-            raise Refused(400, f"enable is {call.option('enable')!r}, expected true or false")
-        instance = id_of(call) if call.values else ""
-        # This raises for anything but an instance's id or the node. `set_maintenance` would also
-        # accept a service's name, which Consul does not.
-        self._registry.check_exists(instance)
-        return self._registry.set_maintenance(instance, enable=enable, reason=call.option("reason"))
 
-    def _report(self, status: str, call: Call) -> None:
-        self._registry.report(id_of(call), status, call.option("note"))
+def _report(status: str, call: Call) -> None:
+    call.agent.registry.report(id_of(call), status, call.option("note"))
 
-    def _update(self, call: Call) -> None:
-        fields = _fields(call)
-        self._registry.report(id_of(call), fields.take("Status"), fields.take("Output"))
 
-    def _checks(self, call: Call) -> HttpAnswer:
-        services = {service.id: (service.name, service.tags) for service in self._agent.me.services}
+def _update(call: Call) -> None:
+    fields = _fields(call)
+    call.agent.registry.report(id_of(call), fields.take("Status"), fields.take("Output"))
 
-        def entry(check: CheckStatus) -> dict[str, Any]:
-            service, tags = services.get(check.instance, ("", ()))
-            return {
-                "Node": self._agent.name,
-                "CheckID": check.id,
-                "Name": check.name or f"Service '{service}' check",
-                "Status": check.status,
-                "Notes": check.notes,
-                "Output": check.output,
-                "ServiceID": check.instance,
-                "ServiceName": service,
-                "ServiceTags": tags,
-                "Type": check.kind,
-                "Definition": {},
-                "CreateIndex": 0,
-                "ModifyIndex": 0,
-            }
 
-        # The dummy entry only shows the parser of `?filter=` which fields an entry has.
-        matches = filter_of(call, entry(_maintenance("", "")))
-        withdrawn = [
-            _maintenance(*withdrawal) for withdrawal in self._registry.maintenance().items()
-        ]
-        entries = map(entry, (*withdrawn, *self._registry.checks()))
-        return answer_json({check["CheckID"]: check for check in filter(matches, entries)})
+def _checks(call: Call) -> HttpAnswer:
+    services = {service.id: (service.name, service.tags) for service in call.agent.me.services}
+
+    def entry(check: CheckStatus) -> dict[str, Any]:
+        service, tags = services.get(check.instance, ("", ()))
+        return {
+            "Node": call.agent.name,
+            "CheckID": check.id,
+            "Name": check.name or f"Service '{service}' check",
+            "Status": check.status,
+            "Notes": check.notes,
+            "Output": check.output,
+            "ServiceID": check.instance,
+            "ServiceName": service,
+            "ServiceTags": tags,
+            "Type": check.kind,
+            "Definition": {},
+            "CreateIndex": 0,
+            "ModifyIndex": 0,
+        }
+
+    # The dummy entry only shows the parser of `?filter=` which fields an entry has.
+    matches = filter_of(call, entry(_maintenance("", "")))
+    withdrawn = [
+        _maintenance(*withdrawal) for withdrawal in call.agent.registry.maintenance().items()
+    ]
+    entries = map(entry, (*withdrawn, *call.agent.registry.checks()))
+    return answer_json({check["CheckID"]: check for check in filter(matches, entries)})
 
 
 def _put(
@@ -170,3 +146,27 @@ def _maintenance(instance: str, reason: str) -> CheckStatus:
         f"{kind.title()} Maintenance Mode",
         reason or _NO_REASON.format(kind),
     )
+
+
+ROUTES = [
+    _put("service/register", _register, "add a service", _REPLACE, _OBJECT),
+    _put(
+        "service/deregister/{id}", lambda call: call.agent.registry.deregister(id_of(call)),
+        "remove a service",
+    ),
+    _put("service/maintenance/{id}", _maintain, "withdraw a service", _SWITCH),
+    _put("maintenance", _maintain, "withdraw this node", _SWITCH),
+    _put("check/register", _register_check, "add a check", {}, _OBJECT),
+    _put(
+        "check/deregister/{id}", lambda call: call.agent.registry.deregister_check(id_of(call)),
+        "remove a check",
+    ),
+    _put("check/pass/{id}", partial(_report, "passing"), "report passing", _NOTE),
+    _put("check/warn/{id}", partial(_report, "warning"), "report a warning", _NOTE),
+    _put("check/fail/{id}", partial(_report, "critical"), "report critical", _NOTE),
+    _put("check/update/{id}", _update, "report a status", {}, _OBJECT),
+    Route(
+        "GET", "/v1/agent/checks", Right.READ, _checks,
+        "Consul: the checks of this node", options=_SHARED | FILTER, returns=_OBJECT,
+    ),
+]  # fmt: skip

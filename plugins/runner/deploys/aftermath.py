@@ -30,7 +30,7 @@ class Aftermath:
         self._agent = agent
         self._outcomes = outcomes
         self._catch_up_by_job = {
-            name: catch_ups[job.drain.lower()] for name, job in jobs.items() if job.converge
+            name: catch_ups[job.service] for name, job in jobs.items() if job.converge
         }
         self._timer = Timer.in_plugin(agent, self._look)
         self.plan()

@@ -9,6 +9,7 @@ that it has missed a deploy.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import KW_ONLY, dataclass
 from hashlib import sha256
 from typing import Annotated, Final
 
@@ -53,29 +54,24 @@ class _Copy(Struct, frozen=True):
     deploy: StoredDeploy
 
 
+@dataclass(eq=False, repr=False)
 class RecordExchange:
     """Fetches the records of deploys from other members, and serves this member's to them."""
 
-    def __init__(
-        self,
-        agent: Agent,
-        store: DeployStore,
-        gate: MessageGate,
-        round_ended: Callable[[], None],
-        *,
-        keeps_asking: bool,
-    ) -> None:
-        """`round_ended` is called after each round of questions.
+    agent: Agent
+    store: DeployStore
+    gate: MessageGate
+    round_ended: Callable[[], None]
+    """Is called after each round of questions."""
+    _: KW_ONLY
+    keeps_asking: bool
+    """If not, members are asked only after a start, a join or a change of trust, and while one of
+    them has another job secret, so that an idle cluster sends nothing."""
 
-        Without `keeps_asking`, members are asked only after a start, a join or a change of trust,
-        and while one of them has another job secret, so that an idle cluster sends nothing.
-        """
-        self._keeps_asking = keeps_asking
-        self._agent = agent
-        self._store = store
-        self._gate = gate
-        self._round_ended = round_ended
-        self._offered: BoundedMap[bytes, bytes] = BoundedMap(2 * RECORDS_MAX * len(store.services))
+    def __post_init__(self) -> None:
+        self._offered: BoundedMap[bytes, bytes] = BoundedMap(
+            2 * RECORDS_MAX * len(self.store.services)
+        )
         """The signed records that other members may fetch, by digest. Earlier versions are kept
         too, so that a member can finish fetching a record that has changed meanwhile."""
         self._merged_digests: BoundedMap[bytes, None] = BoundedMap(_COPIES_MAX)
@@ -85,14 +81,14 @@ class RecordExchange:
         self._refused_member = ""
         """The last member whose records were refused, as for a wrong signature; emptied when that
         member is gone, or its records are accepted."""
-        self._problem = ProblemSlot(agent.report_problem)
+        self._problem = ProblemSlot(self.agent.report_problem)
         self.rounds_ended = 0
         self._is_asking = False
         self._is_urgent = True
-        self._timer = Timer.in_plugin(agent, self._begin_round)
-        agent.answer(_INDEX, self._index)
-        agent.answer(_PAGE, self._page)
-        agent.on_trust_change(lambda _: self.hurry())
+        self._timer = Timer.in_plugin(self.agent, self._begin_round)
+        self.agent.answer(_INDEX, self._index)
+        self.agent.answer(_PAGE, self._page)
+        self.agent.on_trust_change(lambda _: self.hurry())
 
     @property
     def is_settled(self) -> bool:
@@ -107,7 +103,7 @@ class RecordExchange:
 
     async def fetch(self, member: str, service: str) -> NoAnswer | None:
         """Merge a member's records of a service into the store; return why not, or None."""
-        index = await request(self._agent, member, _INDEX, service)
+        index = await request(self.agent, member, _INDEX, service)
         if isinstance(index, NoAnswer):
             return index
         own = self._digests(service)
@@ -118,44 +114,44 @@ class RecordExchange:
             if content is None:
                 return NoAnswer.SILENT
             try:
-                record = self._gate.open_report(content, _Copy).deploy
+                record = self.gate.open_report(content, _Copy).deploy
             except Refused as error:
                 self._refuse(member, error)
                 return NoAnswer.ABSENT
             self._merged_digests[digest] = None
             if record.service == service:
-                self._store.merge(record)
+                self.store.merge(record)
         if member == self._refused_member:
             self._refuse("", None)
         return None
 
     def _begin_round(self) -> None:
         if not self._is_asking:  # as a task, because silent members may outlast a hook's timeout
-            _ = self._agent.as_task(self._round())
+            _ = self.agent.as_task(self._round())
 
     async def _round(self) -> None:
         # A routine round needs one member's answer for each service, or asks nobody. It still
         # counts in `rounds_ended`, by which `CatchUp` paces its attempts.
-        routine = 1 if self._keeps_asking or self._refused_member else 0
+        routine = 1 if self.keeps_asking or self._refused_member else 0
         sources = SOURCES if self._is_urgent else routine
         self._is_asking = True
         self._is_urgent = False
         try:
             joined, self._joined = self._joined, BoundedMap(ASKED_MAX)
-            for service in self._store.services if sources else ():
+            for service in self.store.services if sources else ():
                 await self._ask_some(self._candidates(service, joined), service, sources)
         finally:
             self._is_asking = False
             self.rounds_ended += 1
             # `hurry` may have been called during this round, when `_begin_round` does nothing.
             self._timer.set(0 if self._is_urgent else EXCHANGE_INTERVAL)
-        self._round_ended()
+        self.round_ended()
 
     async def _ask_some(self, members: Sequence[str], service: str, sources: int) -> None:
         """Fetch from `members` in their order, until `sources` of them have answered."""
         while sources > 0 and members:
             asked = [
-                self._agent.as_task(self.fetch(member, service)) for member in members[:sources]
+                self.agent.as_task(self.fetch(member, service)) for member in members[:sources]
             ]
             members = members[sources:]
             succeeded = [await failure is None for failure in asked]
@@ -163,7 +159,7 @@ class RecordExchange:
 
     def _candidates(self, service: str, joined: Iterable[str]) -> list[str]:
         """Return the members to ask about a service; each round begins one member further on."""
-        agent = self._agent
+        agent = self.agent
         number = self.rounds_ended
         others = [
             member for member in agent.members(status=Status.ALIVE) if member.name != agent.name
@@ -177,7 +173,7 @@ class RecordExchange:
             # The member whose records were refused is gone, which ends that problem.
             self._refuse("", None)
         # The members of recorded deploys count too, since their instances may not be known yet.
-        likely = {name for record in self._store.of(service) for name in record.parts}
+        likely = {name for record in self.store.of(service) for name in record.parts}
         likely.update(
             member.name for member in others if agent.catalog.services_of(member, service)
         )
@@ -197,7 +193,7 @@ class RecordExchange:
         """Fetch a signed record page by page; return None if that fails or it is too large."""
         content = b""
         while len(content) < RECORD_SIZE_MAX:
-            page = await request(self._agent, member, _PAGE, (digest, len(content)))
+            page = await request(self.agent, member, _PAGE, (digest, len(content)))
             if isinstance(page, NoAnswer):
                 break
             content += page
@@ -210,21 +206,21 @@ class RecordExchange:
         self._refused_member = member
         cause = f"the record of a deploy from {member} is refused: {why}"
         remedy = "give both members the same job secret; until then, a missed deploy goes unnoticed"
-        nodes = self._agent.name, member
+        nodes = self.agent.name, member
         problem = NodeProblem("deploy", cause, remedy, nodes=nodes, subject="secret")
         self._problem.set(problem if why else None)
 
     def _digests(self, service: str) -> list[bytes]:
         """Sign the records of a service, offer them for fetching, and return their hashes."""
         digests = []
-        for record in self._store.of(service):
-            content = self._gate.seal(_Copy(record))
+        for record in self.store.of(service):
+            content = self.gate.seal(_Copy(record))
             digests.append(sha256(content).digest()[:16])
             self._offered.renew(digests[-1], content)
         return digests
 
     def _index(self, member: str, service: str) -> list[bytes] | NoAnswer:
-        return self._digests(service) if service in self._store.services else NoAnswer.ABSENT
+        return self._digests(service) if service in self.store.services else NoAnswer.ABSENT
 
     def _page(self, member: str, question: tuple[bytes, int]) -> bytes | NoAnswer:
         digest, offset = question

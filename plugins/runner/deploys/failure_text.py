@@ -40,14 +40,14 @@ def explain_withdrawal(
     job = jobs.get(withdrawal.job)
     if job is None:  # it has been removed from the settings
         return Explanation(why)
-    wanted = store.wanted(job.drain.lower())
+    wanted = store.wanted(job.service)
     is_being_returned = not withdrawal.is_lasting or withdrawal.returned
     # A member can repeat a deploy only if the record has its signed request.
     goal = wanted.as_goal if wanted and wanted.request else ""
     if job.unit:  # the job starts a systemd unit instead of a command
         output = f"journalctl -u {shlex.quote(job.unit_pattern)}"
     else:
-        output = str(kept.file_of(withdrawal.run))
+        output = str(kept.files.file_of(withdrawal.run))
     return Explanation(
         why,
         retried=goal if job.converge_retry and not is_being_returned else "",

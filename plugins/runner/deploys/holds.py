@@ -6,7 +6,7 @@ place before it gossips. Otherwise n1 would send requests to version 1 until the
 
 from collections.abc import Mapping
 
-from serfd.hooks import Agent, Selection
+from serfd.hooks import Agent
 
 from ..jobs import Job
 from ..timing import HOLD_TIME
@@ -20,10 +20,9 @@ def hold_before_gossip(agent: Agent, jobs: Mapping[str, Job], store: DeployStore
         return
     withdrawals = Withdrawals(agent, jobs)
     for name, job in jobs.items():
-        if may_have_missed(agent, job, store, seconds_away=store.seconds_stopped):
-            service = job.drain.lower()
-            if store.installed(service).id or withdrawals.instances(service):
-                withdrawals.hold(name)
+        has_service = store.installed(job.service).id or withdrawals.instances(job.service)
+        if has_service and may_have_missed(agent, job, store, seconds_away=store.seconds_stopped):
+            withdrawals.hold(name)
 
 
 def is_added_by_reload(agent: Agent, store: DeployStore) -> bool:
@@ -33,9 +32,9 @@ def is_added_by_reload(agent: Agent, store: DeployStore) -> bool:
 
 def may_have_missed(agent: Agent, job: Job, store: DeployStore, *, seconds_away: float) -> bool:
     """Whether others may have run a job with `converge` that is also meant for this member."""
-    if not (job.converge and Selection(tags=job.tags)(agent.me)):
+    if not (job.converge and job.selects(agent.me)):
         return False
-    records = store.of(job.drain.lower())
+    records = store.of(job.service)
     meant_for = {name for record in records for name in (*record.parts, *record.left_out)}
     # Each member of a deploy waits for both of these times, so no deploy is shorter.
     return seconds_away >= job.drain_delay + job.healthy_for and meant_for != {agent.name}

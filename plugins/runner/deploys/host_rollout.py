@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from math import inf
 from typing import Any, Final
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Timer, Withdrawal
 
@@ -27,9 +27,9 @@ from ..run import Run
 from ..timing import ASK_INTERVAL, QUIET_TIME, RETURN_TIME
 from .failure_text import failure_text
 from .reporter import Reporter
-from .rollout_rules import BEFORE_THE_JOB, Consequence, PartFailure, consequence_of
+from .rollout_rules import BEFORE_THE_JOB, Consequence, consequence_of
 from .rollout_slot import RolloutSlot, SoloSlot, Stopped
-from .stability import Stability, any_works
+from .stability import Stability, any_works, own_instances
 from .steps import TRANSITIONS, DeployState, Step, polled_state, time_limits
 from .withdrawals import Withdrawals, at_step, named
 
@@ -51,7 +51,6 @@ class HostRollout:
         self,
         agent: Agent,
         run: Run,
-        *,
         slot: RolloutSlot | SoloSlot,
         withdrawals: Withdrawals,
         reporter: Reporter,
@@ -60,7 +59,7 @@ class HostRollout:
         self.run = run
         self._agent = agent
         self._job = job = run.job
-        self._service = job.drain.lower()
+        self._service = job.service
         self._slot = slot
         self._withdrawals = withdrawals
         self._reporter = reporter
@@ -73,7 +72,7 @@ class HostRollout:
         """The withdrawals of the service that earlier deploys have left on this member."""
         # Without repairs, after a failure on n2, the deploy that brings the fix could never drain
         # n1, which has the only instance.
-        own = agent.catalog.instances([agent.me], self._service)
+        own = own_instances(agent, self._service)
         needs_job = bool(self._left_before) or job.everywhere
         self._served_nothing = not any(instance.is_healthy for instance in own)
         self._is_repair = needs_job and self._served_nothing
@@ -81,8 +80,8 @@ class HostRollout:
         """Whether the members that are still at the previous deploy will refuse this one."""
         self._program_outcome: dict[str, Any] = {}
         """Empty until the program has ended."""
-        self._current_wait: Deferred[None] | None = None
-        """The wait before or after the job's program, which `abort` cancels."""
+        self._current_wait: Deferred[None] = succeed(None)
+        """The wait before or after the job's program, which `abort` cancels unless it is over."""
         self._awaited_text = ""
         """For progress reports and errors."""
         self._objection = ""
@@ -92,15 +91,12 @@ class HostRollout:
         self._stability = Stability(
             agent, self._service, self._finished, is_strict=bool(job.stable_for)
         )
+        self.is_catch_up = reporter.is_catch_up
+        """Whether this member is making up for a deploy that it has missed, as `converge` asks."""
         self._watches_stability = not reporter.is_catch_up
         self._said_at = 0.0
         self._deadline = Timer.in_plugin(agent, self._overdue)
         self._say_wait_timer = Timer.in_plugin(agent, lambda: self._say(self._awaited_text))
-
-    @property
-    def is_catch_up(self) -> bool:
-        """Whether this member is making up for a deploy that it has missed, as `converge` asks."""
-        return self._reporter.is_catch_up
 
     @property
     def has_run(self) -> bool:
@@ -154,8 +150,7 @@ class HostRollout:
     def abort(self, why: str) -> None:
         """Fail the deploy on this member for the reason `why`; a started program keeps running."""
         self._end(Step.FAILED, why)
-        if self._current_wait is not None:
-            self._current_wait.cancel()
+        self._current_wait.cancel()
 
     def give_way(self) -> None:
         """End this catch-up because a deploy has come: now, or when its program has ended."""
@@ -186,15 +181,11 @@ class HostRollout:
             self._objection = self._objection or why
             return
         self._end(Step.SKIPPED, why)
-        if self._current_wait is not None:
-            self._current_wait.cancel()
+        self._current_wait.cancel()
 
-    async def _unless_aborted(self, work: Coroutine[Any, Any, None]) -> None:
-        self._current_wait = running = Deferred.fromCoroutine(work)
-        try:
-            await running
-        finally:
-            self._current_wait = None
+    def _unless_aborted(self, work: Coroutine[Any, Any, None]) -> Deferred[None]:
+        self._current_wait = Deferred.fromCoroutine(work)
+        return self._current_wait
 
     # The machine.
 
@@ -265,7 +256,7 @@ class HostRollout:
         job = self._job
         self._withdrawal = self._withdrawals.new(self.run.id, self.run.name)
         self._left_before = self._withdrawals.of(self._service)
-        own = self._agent.catalog.instances([self._agent.me], self._service)
+        own = own_instances(self._agent, self._service)
         # A catch-up of a member without a working instance takes nothing away.
         healthy_elsewhere = 0 if self.is_catch_up and not any_works(own) else job.healthy_min
         self._enter(Step.DRAINING)
@@ -340,15 +331,12 @@ class HostRollout:
         """Return the members that have run the job and returned their instances."""
         slot = self._slot
         me = self._agent.name
-        ended = (
-            name
-            for name in slot.roster
-            if name not in (me, slot.failed_on) and name not in slot.unfinished
-        )
         others = [
             name
-            for name in ended
-            if self._reporter.step_of(name) not in (Step.FAILED, Step.SKIPPED)
+            for name in slot.roster
+            if name not in (me, slot.failed_on)
+            and name not in slot.unfinished
+            and self._reporter.step_of(name) not in (Step.FAILED, Step.SKIPPED)
         ]
         return [*others, me] if self._waits_out_stable_for else others
 
@@ -364,9 +352,7 @@ class HostRollout:
         if self._reporter.step_of(stopper) is Step.SKIPPED:
             stopper = next(failed, stopper)
         fault = self._stability.first_fault() if self._watches_stability else ""
-        if fault:
-            return fault
-        return f"it failed on {stopper}"
+        return fault or f"it failed on {stopper}"
 
     def _leave_to_a_deploy(self) -> None:
         """End this catch-up without counting it as a failed attempt.
@@ -386,14 +372,12 @@ class HostRollout:
         # because other members may take a FAILED catch-up as a reason not to try theirs.
         self._enter(Step.FAILED)
         self._reporter.write(Step.SKIPPED, why)
-        if self._current_wait is not None:
-            self._current_wait.cancel()
+        self._current_wait.cancel()
 
     def _end(self, step: Step, why: str = "") -> None:
         """Enter the final `step`, settle the withdrawal, answer the request and tell the others."""
         if self._step.is_final:
             return
-        agent = self._agent
         last = self._step
         self._enter(step)
         self._slot.close()
@@ -404,7 +388,7 @@ class HostRollout:
         if why := why.encode()[:ERROR_MAX].decode(errors="ignore"):
             outcome.pop("exit", None)  # a reader takes a 0 for the success of the whole part
             outcome["skipped" if step is Step.SKIPPED else "error"] = why
-            agent.logger.warning(
+            self._agent.logger.warning(
                 "Job %r (%s) stops the deploy: %s", self.run.name, self.run.id, why
             )
         text = why or ("done" if step is Step.DONE else "the job has failed")
@@ -430,15 +414,14 @@ class HostRollout:
 
     def _record_failure(self, last: Step, text: str) -> dict[str, str]:
         """Note that the rollout has failed at the step `last`; return what its answer gains."""
-        failure = PartFailure(
-            last=last,
+        consequence = consequence_of(
+            last,
             is_catch_up=self.is_catch_up,
             was_stopped=bool(self._objection),
             is_withdrawn=bool(self._withdrawals.of(self._service)),
             is_superseded=bool(self._job.converge and self._reporter.newer_success),
             is_refused=self._is_too_early and last is Step.WAITING and not self._finished(),
         )
-        consequence = consequence_of(failure)
         if consequence is Consequence.NONE:
             return {}
         # A rollback is mentioned only if the job has run somewhere: here, or on a finished member.

@@ -7,7 +7,7 @@ next members wait.
 """
 
 from collections.abc import Callable
-from typing import NamedTuple
+from functools import partial
 
 from serfd.hooks import Agent, Timer
 
@@ -16,14 +16,6 @@ from .announcer import Announcer
 from .deploy_store import DeployStore
 from .records import EXPECTED, Entry, StoredDeploy, is_large
 from .steps import Step
-
-
-class _StepAnnouncement(NamedTuple):
-    """What an event tells all members about this member's part in a deploy."""
-
-    entry: Entry
-    is_drained: bool
-    """Whether the event says that this member has its service out of use."""
 
 
 class Reporter:
@@ -49,16 +41,22 @@ class Reporter:
         """Takes the step that was last listed out of the cluster's status."""
         # The first member shows whoever watches that the deploy has begun, and how it goes.
         self._delays_announcements = is_large(record.parts) and agent.name != min(record.parts)
-        self._latest: _StepAnnouncement | None = None
-        """What `say` was last called for; it may have been sent already."""
-        self._delay = Timer.in_plugin(agent, self._announce_latest)
+        self._announce_latest: Callable[[], None] = lambda: None
+        """Sends what `say` was last called for; that may have been sent already."""
+        self._delay = Timer.in_plugin(agent, lambda: self._announce_latest())
 
     def write(self, step: Step, text: str = "") -> Entry:
         """Store this member's step, list it in the cluster's status, and return the new entry."""
         self._latest_entry_count += 1
         entry = Entry(step=step, count=self._latest_entry_count, text=text)
-        self._store_entry(entry)
-        self._list_in_status(step)
+        run = self.record.id
+        if self.is_catch_up:
+            self._store.note_catch_up(run, entry)
+        else:
+            self._store.note(run, self._agent.name, entry)
+        self._remove_from_status()
+        if not step.is_final:
+            self._remove_from_status = self._agent.report_deploy(run, self.record.job, str(step))
         return entry
 
     def say(self, step: Step, text: str, *, is_drained: bool = True) -> None:
@@ -68,9 +66,11 @@ class Reporter:
         whenever one has been held back for `SLOW_STEP_TIME`.
         """
         entry = self.write(step, text)
-        if self.is_catch_up:  # nobody waits for its events
+        if self._announcer is None:  # nobody waits for the events of a catch-up
             return
-        self._latest = _StepAnnouncement(entry, is_drained)
+        self._announce_latest = partial(
+            self._announcer.entry, self.record.id, self._agent.name, entry, is_drained=is_drained
+        )
         if self._delays_announcements and not step.is_final:
             self._delay.set_within(SLOW_STEP_TIME)
             return
@@ -93,8 +93,7 @@ class Reporter:
 
     def step_of(self, member: str) -> Step:
         """Return the last that this member has heard of another one's step."""
-        entry = self._current_record().parts.get(member, EXPECTED)
-        return entry.step
+        return self._current_record().parts.get(member, EXPECTED).step
 
     @property
     def rollback(self) -> StoredDeploy | None:
@@ -138,24 +137,3 @@ class Reporter:
     def _current_record(self) -> StoredDeploy:
         """Return the deploy's record with all that was heard since, if the store still has it."""
         return self._store.get(self.record.id) or self.record
-
-    def _store_entry(self, entry: Entry) -> None:
-        if self.is_catch_up:
-            self._store.note_catch_up(self.record.id, entry)
-        else:
-            self._store.note(self.record.id, self._agent.name, entry)
-
-    def _list_in_status(self, step: Step) -> None:
-        """Replace this member's step in the cluster's status; a final step only removes it."""
-        self._remove_from_status()
-        if step.is_final:
-            return
-        record = self.record
-        self._remove_from_status = self._agent.report_deploy(record.id, record.job, str(step))
-
-    def _announce_latest(self) -> None:
-        assert self._announcer is not None
-        assert self._latest is not None
-        self._announcer.entry(
-            self.record.id, self._agent.name, self._latest.entry, is_drained=self._latest.is_drained
-        )

@@ -4,6 +4,7 @@ The stored record may have the job's arguments, which can be secret, so `shown` 
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 
 from serfd.hooks import Agent, DeployRecord, MemberStep, MemberVersion, ServiceDeploys
 from serfd.hooks._bundled import expect_service
@@ -34,14 +35,16 @@ def _steps(entries: Mapping[str, Entry]) -> dict[str, MemberStep]:
     }
 
 
+@dataclass(eq=False, repr=False)
 class Showing:
     """Keeps serfd supplied with the records, and with this member's version of each service."""
 
-    def __init__(self, agent: Agent, store: DeployStore, is_target: Callable[[str], bool]) -> None:
-        """`is_target(service)` returns whether deploys of a service include this member."""
-        self._agent = agent
-        self._store = store
-        self._is_target = is_target
+    agent: Agent
+    store: DeployStore
+    is_target: Callable[[str], bool]
+    """Returns whether deploys of a service include this member."""
+
+    def __post_init__(self) -> None:
         self._reported: dict[str, tuple[ServiceDeploys, Callable[[], None]]] = {}
         """By service, what serfd was last given, and the function that retracts it."""
         self._expected: dict[str, Callable[[], None]] = {}
@@ -50,26 +53,26 @@ class Showing:
 
     def update(self) -> None:
         """Report each service anew whose records or version have changed, and what should run."""
-        for service in self._store.services:
-            own = {self._agent.name: self._version(service)} if self._is_target(service) else {}
-            deploys = ServiceDeploys(service, own, list(map(shown, self._store.of(service))))
+        for service in self.store.services:
+            own = {self.agent.name: self._version(service)} if self.is_target(service) else {}
+            deploys = ServiceDeploys(service, own, list(map(shown, self.store.of(service))))
             before, retract = self._reported.get(service, (None, lambda: None))
             if deploys != before:
-                self._reported[service] = deploys, self._agent.report_deploys(deploys)
+                self._reported[service] = deploys, self.agent.report_deploys(deploys)
                 retract()
             # serfd reports an outage if a service that it expects has no instance.
-            if not self._store.should_run(service):
+            if not self.store.should_run(service):
                 self._expected.pop(service, lambda: None)()
             elif service not in self._expected:
-                self._expected[service] = expect_service(self._agent, service)
+                self._expected[service] = expect_service(self.agent, service)
 
     def _version(self, service: str) -> MemberVersion:
-        installed = self._store.installed(service)
-        wanted = self._store.wanted(service)
+        installed = self.store.installed(service)
+        wanted = self.store.wanted(service)
         state = version_state(
             installed.id,
             wanted.id if wanted else "",
             is_complete=installed.is_complete,
-            has_missed=wanted is not None and self._store.has_missed(wanted),
+            has_missed=wanted is not None and self.store.has_missed(wanted),
         )
         return MemberVersion(installed.id, installed.version, state)

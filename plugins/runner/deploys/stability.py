@@ -9,6 +9,7 @@ works only for a minute.
 """
 
 from collections.abc import Callable, Iterable
+from dataclasses import KW_ONLY, dataclass
 from typing import Literal
 
 from serfd.hooks import Agent, Instance, Status, Timer
@@ -23,20 +24,24 @@ def any_works(instances: Iterable[Instance]) -> bool:
     return any(instance.health in ("passing", "warning") for instance in instances)
 
 
+def own_instances(agent: Agent, service: str) -> list[Instance]:
+    """Return this member's instances of a service."""
+    return agent.catalog.instances([agent.me], service)
+
+
+@dataclass(eq=False, repr=False)
 class Stability:
     """Notices when an instance on a member that has finished a deploy is critical or gone."""
 
-    def __init__(
-        self, agent: Agent, service: str, finished: Callable[[], Iterable[str]], *, is_strict: bool
-    ) -> None:
-        """`finished()` returns the names of the members whose instances must stay healthy.
+    agent: Agent
+    service: str
+    finished: Callable[[], Iterable[str]]
+    """Returns the names of the members whose instances must stay healthy."""
+    _: KW_ONLY
+    is_strict: bool
+    """Whether it is a fault too if such a member leaves or fails, or has no instance."""
 
-        With `is_strict`, it is a fault too if such a member leaves or fails, or has no instance.
-        """
-        self._is_strict = is_strict
-        self._agent = agent
-        self._service = service
-        self._finished = finished
+    def __post_init__(self) -> None:
         self._watched_since: dict[str, float] = {}
         """On the reactor's clock."""
         self._instance_counts: dict[str, int] = {}
@@ -44,22 +49,20 @@ class Stability:
         self._drained: set[str] = set()
         """The members that were seen in maintenance, and have not served since. They may leave,
         reboot or stop their instances."""
-        before = agent.catalog.instances(agent.members(), service)
+        before = self.agent.catalog.instances(self.agent.members(), self.service)
         self._never_served = {instance.key for instance in before if not instance.is_healthy}
         """The instances that existed when the deploy began, and have not been seen healthy."""
         self._had_instances = {instance.member.name for instance in before}
-        self._failed: Callable[[str], None]
-        self._timer = Timer.in_plugin(agent, self._look)
+        self._timer = Timer.in_plugin(self.agent, self._look)
 
     def faults(self) -> dict[str, Fault]:
         """Return those of `findings` that stop the deploy."""
-        findings = self.findings()
-        return {name: findings[name] for name in findings if self._counts(name, findings[name])}
+        return {name: fault for name, fault in self.findings().items() if self._counts(name, fault)}
 
     def findings(self) -> dict[str, Fault]:
         """Return what is wrong now with the instances of finished members, by their names."""
         faults: dict[str, Fault] = {}
-        for name in sorted(self._finished()):
+        for name in sorted(self.finished()):
             if fault := self._fault(name):
                 faults[name] = fault
         return faults
@@ -82,9 +85,9 @@ class Stability:
         self._timer.cancel()
 
     def _look(self) -> None:
-        now = self._agent.reactor.seconds()
+        now = self.agent.reactor.seconds()
         faults = self.faults()
-        for name in self._finished():
+        for name in self.finished():
             self._watched_since.setdefault(name, now)
         for name, fault in faults.items():
             # A member's report that it has finished may arrive before the gossip that its instances
@@ -95,21 +98,21 @@ class Stability:
         self._timer.set(ASK_INTERVAL)
 
     def _counts(self, name: str, fault: Fault) -> bool:
-        if self._is_strict or fault == "critical":
+        if self.is_strict or fault == "critical":
             return True
         # A host that an autoscaler has removed says nothing about the new version.
-        member = self._agent.member(name)
+        member = self.agent.member(name)
         is_alive = member is not None and member.status is Status.ALIVE
         return is_alive and (name in self._had_instances or name in self._instance_counts)
 
     def _text(self, name: str, fault: Fault) -> str:
         what = "turned critical" if fault == "critical" else "vanished"
-        return f"an instance of {self._service} on {name} has {what} after its deploy"
+        return f"an instance of {self.service} on {name} has {what} after its deploy"
 
     def _fault(self, name: str) -> Fault | None:
         """Return what is wrong with a member's instances, if anything, and note what it serves."""
-        member = self._agent.member(name)
-        instances = self._agent.catalog.instances([member] if member else [], self._service)
+        member = self.agent.member(name)
+        instances = self.agent.catalog.instances([member] if member else [], self.service)
         # A member that is gone still has the tags and instances that it last announced.
         is_out = member is not None and member.tags.get("health") == "maint"
         if is_out or {instance.service.health for instance in instances} == {"maint"}:

@@ -19,6 +19,7 @@ from serfd.hooks import Agent, Member, NodeProblem, ProblemSet, Withdrawal
 from serfd.hooks._bundled import is_declared
 
 from ..jobs import Job
+from .stability import own_instances
 from .steps import ENDINGS, HELD, INTERRUPTED, Step
 
 NODE: Final = ""
@@ -79,7 +80,7 @@ class Withdrawals:
 
     def __init__(self, agent: Agent, jobs: Mapping[str, Job]) -> None:
         self._agent = agent
-        self._service_by_job = {name: job.drain.lower() for name, job in jobs.items() if job.drain}
+        self._service_by_job = {name: job.service for name, job in jobs.items() if job.drain}
         self._problems = ProblemSet(agent.report_problem)
         self._left_by_failures: dict[tuple[str, str], tuple[Withdrawal, Explanation]] = {}
         """By scope, the withdrawals of failed deploys that are listed as problems, and why."""
@@ -222,7 +223,8 @@ class Withdrawals:
             for withdrawal in withdrawals
             if withdrawal.step in ENDINGS
         }
-        self._list_problems(self._left_by_failures.values(), missing)
+        left = self._left_by_failures.values()
+        self._problems.replace(_problem(*leftover, missing) for leftover in left)
         # Maintenance hides an instance's health. So `_broken` is measured only for services that
         # are not withdrawn, and for the others it keeps what it said before the withdrawal.
         others = set(self._service_by_job.values()) - services
@@ -230,7 +232,6 @@ class Withdrawals:
         # Maintenance normally excuses an outage. It must not if the service was broken here before
         # and is served nowhere, or if a failed deploy has left it; unless an operator wants it out.
         down = {service for service in self._broken & services if not self._is_served(service)}
-        left = self._left_by_failures.values()
         down |= {self._service_of(withdrawal) for withdrawal, _ in left} - {""}
         self._set_tags(
             {_TAG_PREFIX + service: "no-instance" for service in sorted(missing)}
@@ -242,7 +243,7 @@ class Withdrawals:
         )
 
     def _is_broken(self, service: str) -> bool:
-        own = self._agent.catalog.instances([self._agent.me], service)
+        own = own_instances(self._agent, service)
         # This is also true without any instance.
         return all(instance.health == "critical" for instance in own)
 
@@ -271,33 +272,6 @@ class Withdrawals:
     def _service_of(self, withdrawal: Withdrawal) -> str:
         return withdrawal.service or self._service_by_job.get(withdrawal.job, "")
 
-    def _list_problems(
-        self, left: Iterable[tuple[Withdrawal, Explanation]], missing: set[str]
-    ) -> None:
-        """List a problem for each withdrawal in `left`; `missing` services have no instance."""
-        problems = []
-        for withdrawal, (why, retried, output) in left:
-            name = withdrawal.scope.name
-            is_missing = withdrawal.service in missing
-            command = "serfctl maint -disable" + (f" -service {shlex.quote(name)}" if name else "")
-            cause = f"{named([name])} stays in maintenance: {why}"
-            if retried:
-                remedy = (
-                    f"serfd keeps trying to install {retried}: if that fails, correct the cause"
-                )
-            elif is_missing:
-                remedy = f"it has no instance now: run the job again, or give it up with {command}"
-            else:
-                remedy = f"run the job again, or repair it and type {command} -wait"
-            if output:
-                remedy += f"; for the job's output, see {output}"
-            problems.append(
-                NodeProblem(
-                    "deploy", cause, remedy, subject=withdrawal.job, is_outage=True, may_pass=False
-                )
-            )
-        self._problems.replace(problems)
-
     def _set_tags(self, wanted: Mapping[str, str]) -> None:
         """Set the tags that name the services which a deploy leaves without an instance, or down.
 
@@ -314,3 +288,22 @@ class Withdrawals:
             _ = changed.addErrback(
                 lambda why: agent.logger.warning("Failed to tag a deploy's target: %s", why.value)
             )
+
+
+def _problem(withdrawal: Withdrawal, explanation: Explanation, missing: set[str]) -> NodeProblem:
+    """Return the problem of a withdrawal that stays; the `missing` services have no instance."""
+    why, retried, output = explanation
+    name = withdrawal.scope.name
+    command = "serfctl maint -disable" + (f" -service {shlex.quote(name)}" if name else "")
+    cause = f"{named([name])} stays in maintenance: {why}"
+    if retried:
+        remedy = f"serfd keeps trying to install {retried}: if that fails, correct the cause"
+    elif withdrawal.service in missing:
+        remedy = f"it has no instance now: run the job again, or give it up with {command}"
+    else:
+        remedy = f"run the job again, or repair it and type {command} -wait"
+    if output:
+        remedy += f"; for the job's output, see {output}"
+    return NodeProblem(
+        "deploy", cause, remedy, subject=withdrawal.job, is_outage=True, may_pass=False
+    )

@@ -6,6 +6,7 @@ a restart finds the missed ones.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
 from datetime import UTC, datetime
 from functools import partial
 from hashlib import sha256
@@ -13,7 +14,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
-from serfd.hooks import Agent, Selection, StateFile
+from serfd.hooks import Agent, StateFile
 
 from ..dispatcher import Dispatcher
 from ..jobs import Job, job_file
@@ -26,66 +27,56 @@ from .successes import Successes
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
+@dataclass(eq=False, repr=False)
 class Schedule:
     """The timers of the jobs with `every` or `cron`, and the leases of those with `once`."""
 
-    def __init__(
-        self,
-        agent: Agent,
-        jobs: Mapping[str, Job],
-        now: Callable[[], float],
-        *,
-        runs: Runs,
-        outcomes: Outcomes,
-        dispatcher: Dispatcher,
-        keep: Callable[[StateFile], None],
-    ) -> None:
-        """Join the elections of the jobs with `once`.
+    agent: Agent
+    jobs: Mapping[str, Job]
+    now: Callable[[], float]
+    """Returns the seconds since 1970."""
+    _: KW_ONLY
+    runs: Runs
+    outcomes: Outcomes
+    dispatcher: Dispatcher
+    keep: Callable[[StateFile], None]
+    """Gets each file that the schedule stores."""
 
-        `now` returns the seconds since 1970. `keep` gets each file that the schedule stores.
-        """
-        self._agent = agent
-        self._jobs = jobs
-        self._now = now
-        self._runs = runs
-        self._outcomes = outcomes
-        self._dispatcher = dispatcher
-        self._keep = keep
+    def __post_init__(self) -> None:
+        """Join the elections of the jobs with `once`."""
         self.once: dict[str, OnceJob] = {}
         """The jobs with `once`, by name."""
-        dispatcher.on_job_changed = self._job_changed
-        for name, job in jobs.items():
+        self.dispatcher.on_job_changed = self._job_changed
+        for name, job in self.jobs.items():
             if job.once:
                 self.once[name] = OnceJob(
-                    agent,
+                    self.agent,
                     name,
                     job,
-                    file=job_file(agent, name, "json"),
-                    now=now,
+                    self.now,
                     begin=partial(self.begin, name),
                     missed=partial(self._missed, name),
-                    pid_file=str(job_file(agent, name, "pid")),
                 )
-                keep(self.once[name].file)
+                self.keep(self.once[name].file)
         if self.once:
             # It registers its own callbacks, so no reference is kept.
-            Successes(agent, jobs, self.once, outcomes, now)
+            Successes(self.agent, self.jobs, self.once, self.outcomes, self.now)
 
     def start(self) -> None:
         """Start the timers of the jobs without `once`."""
-        for name, job in self._jobs.items():
+        for name, job in self.jobs.items():
             if job.runs_at_boot:
-                self._agent.later(0, self._run_after_boot, name)
+                self.agent.later(0, self._run_after_boot, name)
             if job.once or job.runs_at_boot or not job.runs_by_itself:
                 # 0 means that this member has no timer of its own for the job.
-                self._outcomes.expect(name, 0.0)
+                self.outcomes.expect(name, 0.0)
             else:
                 self._report_missed_while_stopped(name, job)
-                self._plan(name, job, job.next_time(self._now()))
+                self._plan(name, job, job.next_time(self.now()))
 
     def begin(self, name: str, at: float) -> None:
         """Begin the run of a job that is due at the time `at`, in seconds since 1970."""
-        job = self._jobs[name]
+        job = self.jobs[name]
 
         def ended(outcome: Mapping[str, Any]) -> None:
             if "error" in outcome:
@@ -93,17 +84,17 @@ class Schedule:
             # If a deploy has not run, `Deploys` reports the problem.
             why = outcome.get("error") or outcome.get("skipped")
             if why and not job.drain:
-                self._outcomes.missed(name, at, why)
+                self.outcomes.missed(name, at, why)
 
         # All members give the same id to the same occurrence, so `at_once` works for timers too.
         identity = sha256(f"{name} at {at:.0f}".encode()).hexdigest()[:16]
-        if job.once or self._selects_me(job):
+        if job.once or job.selects(self.agent.me):
             run = Run(identity, name, job, job.argv({}), ended, date=at)
-            self._runs.add(run)
-            self._dispatcher.begin(run)
+            self.runs.add(run)
+            self.dispatcher.begin(run)
         else:
             # The job's `tags` exclude this member, so a problem with an earlier run ends.
-            self._outcomes.resolve(name, "is no longer for this node")
+            self.outcomes.resolve(name, "is no longer for this node")
 
     def _plan(self, name: str, job: Job, at: float, last: float | None = None) -> None:
         """Schedule a job for the time `at`, in seconds since 1970, and for its later runs.
@@ -112,41 +103,38 @@ class Schedule:
         skipped. If it is set back, the job follows it, but does not repeat its `last` occurrence:
         a backup that began at 3:30 does not begin again because the clock is corrected to 3:29.
         """
-        now = self._now()
+        now = self.now()
         if at <= now:
             self.begin(name, at)
             last = at
         at = job.next_time(now)
         if at == last:
             at = job.next_time(at)
-        self._outcomes.expect(name, at if self._selects_me(job) else 0.0)
+        self.outcomes.expect(name, at if job.selects(self.agent.me) else 0.0)
         # Timers do not follow the wall clock, so look at it at least every `CLOCK_CHECK` seconds.
-        self._agent.later(min(at - now, CLOCK_CHECK), self._plan, name, job, at, last)
+        self.agent.later(min(at - now, CLOCK_CHECK), self._plan, name, job, at, last)
 
     async def _run_after_boot(self, name: str) -> None:
         """Run an `@reboot` job, unless its file shows that it has run since the machine booted."""
-        agent = self._agent
+        agent = self.agent
         boot = BOOT_ID.read_bytes()
         path = job_file(agent, name, "boot")
         if not path.exists() or path.read_bytes() != boot:
             file = StateFile(path, lambda: boot, agent.in_thread, agent.reactor, encode=bytes)
-            self._keep(file)
+            self.keep(file)
             # If the disk is full or hangs, the job runs all the same, and the file follows later.
             await file.save_in_time()
-            self.begin(name, self._now())
-
-    def _selects_me(self, job: Job) -> bool:
-        return Selection(tags=job.tags)(self._agent.me)
+            self.begin(name, self.now())
 
     def _job_changed(self, name: str) -> None:
         if name in self.once:
             # The lease must stay on this member while a run is under way.
-            self.once[name].set_running(is_running=name in self._runs.begun)
+            self.once[name].set_running(is_running=name in self.runs.begun)
 
     def _report_missed_while_stopped(self, name: str, job: Job) -> None:
         """Report the occurrences of a job without `once` that were due before this start."""
-        due = self._outcomes[name].due
-        now = self._now()
+        due = self.outcomes[name].due
+        now = self.now()
         # If `due` is no occurrence of the job any more, its schedule has changed: nothing is
         # missed.
         if 0 < due <= now and job.next_time(due - 1) == due:
@@ -155,7 +143,7 @@ class Schedule:
 
     def _missed(self, name: str, times: Sequence[float], why: str, *, is_sure: bool = True) -> None:
         self._log_missed(name, times, why, is_sure=is_sure)
-        self._outcomes.missed(name, times[-1], why, is_sure=is_sure)
+        self.outcomes.missed(name, times[-1], why, is_sure=is_sure)
 
     def _log_missed(
         self, name: str, times: Sequence[float], why: str, *, is_sure: bool = True
@@ -163,5 +151,5 @@ class Schedule:
         first, last = (f"{datetime.fromtimestamp(times[at], UTC):%FT%TZ}" for at in (0, -1))
         which = f"occurrence of {first}" if first == last else f"occurrences from {first} to {last}"
         verb = "has" if is_sure else "may have"
-        self._agent.logger.warning("Job %r %s missed its %s: %s", name, verb, which, why)
-        self._agent.metrics.count("missed", len(times))
+        self.agent.logger.warning("Job %r %s missed its %s: %s", name, verb, which, why)
+        self.agent.metrics.count("missed", len(times))

@@ -6,6 +6,7 @@ last success. A cluster without problems sends nothing.
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from itertools import count
 from typing import Final
 
@@ -25,34 +26,30 @@ _TOPIC: Final = Topic("success", str, float)
 """The question is a job's name; the answer is that job's `JobOutcome.succeeded_at`."""
 
 
+@dataclass(eq=False, repr=False)
 class Successes:
     """Asks other members for the time of a job's last success on them, and tells them its own."""
 
-    def __init__(
-        self,
-        agent: Agent,
-        jobs: Mapping[str, Job],
-        once: Mapping[str, OnceJob],
-        outcomes: Outcomes,
-        now: Callable[[], float],
-    ) -> None:
-        """`once` has the lease of each job with `once`; `now` returns the seconds since 1970."""
-        self._agent = agent
-        self._jobs = jobs
-        self._once = once
-        self._outcomes = outcomes
-        self._now = now
+    agent: Agent
+    jobs: Mapping[str, Job]
+    once: Mapping[str, OnceJob]
+    """The lease of each job with `once`."""
+    outcomes: Outcomes
+    now: Callable[[], float]
+    """Returns the seconds since 1970."""
+
+    def __post_init__(self) -> None:
         self._rounds = count()
-        self._timer = Timer.in_plugin(agent, self._inquire)
-        agent.answer(_TOPIC, self._last_success)
+        self._timer = Timer.in_plugin(self.agent, self._inquire)
+        self.agent.answer(_TOPIC, self._last_success)
         # After a restart or a partition, the others may have gone on with the job long ago.
-        agent.on_trust_change(lambda _: self._plan(0))
-        outcomes.changed = self._plan
+        self.agent.on_trust_change(lambda _: self._plan(0))
+        self.outcomes.changed = self._plan
         self._plan(0)
 
     def _troubled(self) -> list[str]:
         """Return the names of the jobs whose failed or missed run is still a problem here."""
-        return [name for name in self._once if self._outcomes[name].troubled_at]
+        return [name for name in self.once if self.outcomes[name].troubled_at]
 
     def _plan(self, delay: float = SUCCESS_INTERVAL) -> None:
         if self._troubled():
@@ -60,30 +57,30 @@ class Successes:
 
     async def _inquire(self) -> None:
         self._plan()
-        self._outcomes.correct_future_dates(self._now())
+        self.outcomes.correct_future_dates(self.now())
         number = next(self._rounds)
         asked = [
-            (name, member, request(self._agent, member, _TOPIC, name))
+            (name, member, request(self.agent, member, _TOPIC, name))
             for name in self._troubled()
             for member in self._members_to_ask(name, number)
         ]
         for name, member, answer in asked:
             at = await answer
             # Only a success since the trouble counts, and the problem may have ended meanwhile.
-            if not isinstance(at, NoAnswer) and at >= self._outcomes[name].troubled_at > 0:
-                self._outcomes.resolve(name, f"has succeeded on {member}")
+            if not isinstance(at, NoAnswer) and at >= self.outcomes[name].troubled_at > 0:
+                self.outcomes.resolve(name, f"has succeeded on {member}")
 
     def _members_to_ask(self, name: str, round_number: int) -> list[str]:
         """Return the job's holder, and `OTHERS_ASKED` members that change with each round."""
-        me = self._agent.name
-        owner = self._once[name].owners.owner(name)
+        me = self.agent.name
+        owner = self.once[name].owners.owner(name)
         holder = me if owner is None else owner.name
-        members = self._agent.members(status=Status.ALIVE, tags=self._jobs[name].tags)
+        members = self.agent.members(status=Status.ALIVE, tags=self.jobs[name].tags)
         others = sorted({member.name for member in members} - {me, holder})
         first = round_number * OTHERS_ASKED % max(1, len(others))
         # The list is doubled so that the slice wraps around its end.
         return sorted({holder, *(others * 2)[first : first + OTHERS_ASKED]} - {me})
 
     def _last_success(self, member: str, name: str) -> float:
-        self._outcomes.correct_future_dates(self._now())
-        return self._outcomes[name].succeeded_at
+        self.outcomes.correct_future_dates(self.now())
+        return self.outcomes[name].succeeded_at

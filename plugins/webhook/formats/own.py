@@ -50,8 +50,13 @@ def fields_of(report: Report, node: str) -> dict[str, Any]:
     }
     if isinstance(report.what, UserEvent):
         event = report.what
-        payload = {"payload": b64encode(event.payload).decode(), "text": text_of(event)}
-        return {**fields, "name": event.name, "ltime": event.ltime, **payload}
+        return {
+            **fields,
+            "name": event.name,
+            "ltime": event.ltime,
+            "payload": b64encode(event.payload).decode(),
+            "text": text_of(event),
+        }
     fields["members"] = [_member(member) for member in report.what]
     if report.notices:
         fields["problems"] = [_problem(notice) for notice in report.notices]
@@ -93,8 +98,12 @@ def _member(member: Member) -> dict[str, Any]:
 
 def _instance(instance: Instance) -> dict[str, Any]:
     service = instance.service
-    address = instance.address
-    return {"id": service.id, "name": service.name, "address": address, "health": instance.health}
+    return {
+        "id": service.id,
+        "name": service.name,
+        "address": instance.address,
+        "health": instance.health,
+    }
 
 
 def encode(value: object) -> bytes:

@@ -1,7 +1,6 @@
 """`ReporterRole`: what this node does in a round."""
 
 from enum import Enum, auto
-from typing import NamedTuple
 
 
 class ReporterRole(Enum):
@@ -24,31 +23,30 @@ class ReporterRole(Enum):
         return self not in (ReporterRole.BYSTANDER, ReporterRole.STANDBY)
 
 
-class ReporterSearch(NamedTuple):
-    """What this node knows when it has searched for the reporter."""
+def role_in(
+    before: ReporterRole,
+    *,
+    me: str,
+    reporter: str,
+    is_troubled: bool,
+    has_open_notices: bool,
+    is_near_front: bool,
+) -> ReporterRole:
+    """Return this node's role in a round, once it has searched for the reporter.
 
-    me: str
-    reporter: str
-    """Empty if this node cannot tell."""
-    before: ReporterRole
-    """This node's role in its last round."""
-    is_troubled: bool
-    """Whether something is wrong, or the end of something is still to be told."""
-    has_open_notices: bool
-    """Whether this node's copy of what was told has notices that have not ended."""
-    is_near_front: bool
-    """Whether this node is among the first few that would take over."""
-
-
-def role_in(position: ReporterSearch) -> ReporterRole:
-    """Return this node's role in a round."""
-    if position.reporter != position.me:
-        needs_copy = position.has_open_notices or (position.is_troubled and position.is_near_front)
-        return ReporterRole.STANDBY if position.reporter and needs_copy else ReporterRole.BYSTANDER
-    if not position.is_troubled:
+    Args:
+        before: its role in its last round.
+        me: its name.
+        reporter: empty if this node cannot tell.
+        is_troubled: something is wrong, or the end of something is still to be told.
+        has_open_notices: its copy of what was told has notices that have not ended.
+        is_near_front: it is among the first few that would take over.
+    """
+    if reporter != me:
+        needs_copy = has_open_notices or (is_troubled and is_near_front)
+        return ReporterRole.STANDBY if reporter and needs_copy else ReporterRole.BYSTANDER
+    if not is_troubled:
         return ReporterRole.SURVEYOR
-    return (
-        ReporterRole.REPORTER
-        if position.before in (ReporterRole.SUCCESSOR, ReporterRole.REPORTER)
-        else ReporterRole.SUCCESSOR
-    )
+    if before in (ReporterRole.SUCCESSOR, ReporterRole.REPORTER):
+        return ReporterRole.REPORTER
+    return ReporterRole.SUCCESSOR

@@ -11,14 +11,11 @@ from twisted.internet.defer import Deferred
 
 import serfd
 from plugins import http
-from plugins.http import assets, events, listings, routes
+from plugins.http import assets, events, listings, maintenance, registration, resources, routes
 from plugins.http.check_output import CheckOutput
 from plugins.http.cluster import Cluster
 from plugins.http.consul import filters
-from plugins.http.maintenance import Maintenance
 from plugins.http.reads import Reads
-from plugins.http.registration import Registration
-from plugins.http.resources import Resources
 from plugins.http.writes import Writes
 from serfd.hooks import HttpAnswer, HttpRequest, hookimpl, problem
 from serfd.system.http.server import HEAD_MAX, REQUEST_TIME_MAX
@@ -101,11 +98,11 @@ def test_the_description_is_complete(cluster):
         f"{route.method} {route.path}"
         for route in (
             *ROUTES,
-            *Registration(None).routes(),
-            *Maintenance(None).routes(),
-            *Resources(None).routes(),
-            *Cluster(None, None).routes(),
-            CheckOutput(None).route(),
+            *registration.ROUTES,
+            *maintenance.ROUTES,
+            *resources.ROUTES,
+            *Cluster(None).routes(),
+            CheckOutput().route(),
         )
     }
     schemas = described["components"]["schemas"]

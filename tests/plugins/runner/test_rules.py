@@ -13,7 +13,7 @@ from plugins.runner.deploys.peers import (
     awaited_to_stop_serving,
     in_the_way,
 )
-from plugins.runner.deploys.rollout_rules import Consequence, PartFailure, consequence_of
+from plugins.runner.deploys.rollout_rules import Consequence, consequence_of
 from plugins.runner.deploys.status_poll import PollVerdict, judge
 from plugins.runner.deploys.steps import DeployState, Step, event_state, step_of_event
 from plugins.runner.messages import Done, MessageGate, Refused
@@ -141,17 +141,17 @@ def test_serfctl_and_a_member_refuse_the_same_messages(message, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("failure", "expected"),
+    ("last", "fact", "expected"),
     [
-        (PartFailure(last=Step.WAITING), Consequence.PROBLEM),
-        (PartFailure(last=Step.RUNNING), Consequence.PROBLEM),
-        (PartFailure(last=Step.RUNNING, is_withdrawn=True), Consequence.RECORD),
-        (PartFailure(last=Step.WAITING, is_superseded=True), Consequence.RECORD),
-        (PartFailure(last=Step.RETURNING), Consequence.RECORD),
-        (PartFailure(last=Step.RETURNING, was_stopped=True), Consequence.PROBLEM),
-        (PartFailure(last=Step.DRAINING, is_catch_up=True), Consequence.NONE),
-        (PartFailure(last=Step.RUNNING, is_catch_up=True), Consequence.RECORD),
+        (Step.WAITING, "", Consequence.PROBLEM),
+        (Step.RUNNING, "", Consequence.PROBLEM),
+        (Step.RUNNING, "is_withdrawn", Consequence.RECORD),
+        (Step.WAITING, "is_superseded", Consequence.RECORD),
+        (Step.RETURNING, "", Consequence.RECORD),
+        (Step.RETURNING, "was_stopped", Consequence.PROBLEM),
+        (Step.DRAINING, "is_catch_up", Consequence.NONE),
+        (Step.RUNNING, "is_catch_up", Consequence.RECORD),
     ],
 )
-def test_a_failed_part_is_a_problem_unless_something_else_reports_it(failure, expected):
-    assert consequence_of(failure) is expected
+def test_a_failed_part_is_a_problem_unless_something_else_reports_it(last, fact, expected):
+    assert consequence_of(last, **dict.fromkeys(fact.split(), True)) is expected

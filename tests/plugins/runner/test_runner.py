@@ -453,7 +453,7 @@ def noted_turns(monkeypatch):
     turns, begin = [], Schedule.begin
 
     def note(schedule, name, at):
-        turns.append((at, schedule._agent.name))
+        turns.append((at, schedule.agent.name))
         begin(schedule, name, at)
 
     monkeypatch.setattr(Schedule, "begin", note)

@@ -3,7 +3,7 @@
 import pytest
 
 from plugins.webhook.alert import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE
-from plugins.webhook.problems.roles import ReporterRole, ReporterSearch, role_in
+from plugins.webhook.problems.roles import ReporterRole, role_in
 from plugins.webhook.problems.subscriptions import DRAINED_MEMBER, subscriptions_of
 
 
@@ -24,11 +24,11 @@ from plugins.webhook.problems.subscriptions import DRAINED_MEMBER, subscriptions
     ],
 )
 def test_the_role_in_a_round(reporter, before, facts, role):
-    position = ReporterSearch(
-        "me", reporter, before, is_troubled="troubled" in facts,
+    found = role_in(
+        before, me="me", reporter=reporter, is_troubled="troubled" in facts,
         has_open_notices="open" in facts, is_near_front="front" in facts,
     )  # fmt: skip
-    assert role_in(position) is role
+    assert found is role
 
 
 def in_words(subscription):

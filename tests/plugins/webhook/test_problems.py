@@ -364,7 +364,7 @@ def test_a_problem_is_posted_if_connecting_is_slow_after_an_unanswered_post(
     cluster, receiver, table, told, monkeypatch, seconds, timeout
 ):
     async def after_a_slow_lookup(deadline, begin):
-        await poster._agent.sleep(min(seconds, deadline - poster._now()))
+        await poster.agent.sleep(min(seconds, deadline - poster._now()))
         return await request(deadline, begin)
 
     cluster.load("webhook", on="n1", **table, timeout=timeout)
@@ -382,7 +382,7 @@ def test_a_connection_that_hangs_does_not_delay_the_post_once_the_receiver_is_ba
     cluster, receiver, table, told, monkeypatch
 ):
     async def unanswered(deadline, begin):
-        await poster._agent.sleep(min(60, deadline - poster._now()))
+        await poster.agent.sleep(min(60, deadline - poster._now()))
         return HttpReply("timed out")
 
     cluster.load("webhook", on="n1", **table, timeout="60s")
