@@ -1,13 +1,14 @@
 """User events with a state directory and no other setting, beside Serf with a shell handler."""
 
 import statistics
+import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cluster import Agent, in_turn, row, until
+from cluster import Agent, in_turn, row, tool, until
 from rivals import cpu_of
 
 PLUGIN = """
@@ -44,6 +45,15 @@ class Receiver:
         until(lambda: self._file.stat().st_size == size, "every event is handled", every=pause)
         return time.monotonic() - began
 
+    def handle_command(self) -> float:
+        """Run the program's `event` command. Return the seconds until its event is handled."""
+        size = self._file.stat().st_size + 1
+        command = [tool(self.agent.kind), "event", f"-rpc-addr={self.agent.rpc}", "load", PAYLOAD]
+        began = time.monotonic()
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL):
+            until(lambda: self._file.stat().st_size == size, "the event is handled", every=0.0005)
+            return time.monotonic() - began
+
     def cpu(self) -> float:
         """Return the CPU seconds of the agent, of its plugins' processes and of all scripts."""
         return _cpu_of_tree(self.agent.process.pid)
@@ -52,9 +62,10 @@ class Receiver:
 def default_path(quick: bool) -> None:
     """Delay, rate and CPU time of user events with a state directory and default settings."""
     taken = in_turn(_measure, 3 if quick else 9, "default path", kinds=KINDS)
-    delays, rates, costs = (
-        {kind: [run[field] for run in runs] for kind, runs in taken.items()} for field in range(3)
+    commands, delays, rates, costs = (
+        {kind: [run[field] for run in runs] for kind, runs in taken.items()} for field in range(4)
     )
+    row("`event` command to a shell handler", commands["serf"], commands["script"], "ms", "≤ 0.5")
     for kind in "hook", "script":
         what = f"stored event, from RPC to a {kind}"
         row(what, delays["serf"], delays[kind], "ms", "≤ 0.05")
@@ -64,10 +75,11 @@ def default_path(quick: bool) -> None:
     row("stored event, CPU with a shell handler's", costs["serf"], costs["script"], "ms", "≤ 1.5")
 
 
-def _measure(kind: str) -> tuple[float, float, float]:
-    """Return the delay of one event in ms, the events per second, and the CPU ms per event."""
+def _measure(kind: str) -> tuple[float, float, float, float]:
+    """Return the ms from the command and from RPC to the handler, events a second, and CPU ms."""
     with receiver(kind) as target:
         target.handle(20)
+        command = statistics.median(target.handle_command() for _ in range(3))
         delays = []
         # Each program gets what its own `event` command sends by default.
         for _ in range(3 if kind == "serf" else 21):
@@ -78,7 +90,9 @@ def _measure(kind: str) -> tuple[float, float, float]:
         seconds = target.handle(BURST)
         time.sleep(0.3)  # no condition: the last script ends, and late writes count too
         cost = (target.cpu() - before) / BURST
-    return round(1000 * statistics.median(delays), 2), round(BURST / seconds), round(1000 * cost, 3)
+    delay = statistics.median(delays)
+    rate = round(BURST / seconds)
+    return round(1000 * command, 1), round(1000 * delay, 2), rate, round(1000 * cost, 3)
 
 
 @contextmanager
