@@ -5,6 +5,9 @@ members. So it is refused at the call, unless it can mean only one thing: then i
 
 The classes of the plugin API use this as a decorator. At a method's first call, each annotation is
 turned into a conversion, which returns the value in the wanted type, or raises.
+
+`msgspec.convert` cannot do this. It refuses unions such as `str | bytes`, a `Path` in a command and
+a number that ends in a newline, and its errors do not name the key of a dict.
 """
 
 import inspect
@@ -12,8 +15,9 @@ import math
 import os
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from enum import Enum
-from functools import partial, wraps
+from functools import cache, partial, wraps
 from numbers import Number
 from types import FunctionType, NoneType, UnionType
 from typing import (
@@ -51,14 +55,14 @@ _NO = frozenset({"false", "no", "off", "0"})
 """Strings that are true for Python, although their author means the opposite."""
 
 
+@dataclass(eq=False)
 class _Refused(Exception):
     """A value does not suit its type."""
 
-    def __init__(self, value: object, expected: str, place: str = "") -> None:
-        """`place` is where the value is within the argument, such as `['load']`."""
-        self.value = value
-        self.expected = expected
-        self.place = place
+    value: object
+    expected: str
+    place: str = ""
+    """Where the value is within the argument, such as `['load']`."""
 
 
 _Convert = Callable[[Any], object]
@@ -66,66 +70,54 @@ _Convert = Callable[[Any], object]
 
 
 class _Parameter(NamedTuple):
-    name: str
+    label: str
+    """Its name in errors, such as `join(): addresses`."""
     usual: object
-    """For the fast path, the parameter's first type that is in `_NEED_NO_LOOK`; None if it has
-    none, or is a duration."""
+    """For the fast path, the parameter's first type if that is in `_NEED_NO_LOOK`, and it is no
+    duration; otherwise None."""
     convert: _Convert
     default: object
+
+    def converted(self, value: object) -> object:
+        if value is self.default:
+            return value
+        try:
+            return self.convert(value)
+        except _Refused as refused:
+            if value is None and not self.default:  # `None` for "" or (): nothing is given
+                return self.default
+            raise ArgumentError(
+                f"{self.label}{refused.place} is {_described(refused.value)}, "
+                f"expected {refused.expected}"
+            ) from None
 
 
 def checks_arguments(kind: C) -> C:
     """Let a class's public methods, also inherited ones, raise ArgumentError for wrong types."""
-    members = {
-        name: attribute for base in reversed(kind.__mro__) for name, attribute in vars(base).items()
-    }
+    members: dict[str, Any] = {}
+    for base in reversed(kind.__mro__):
+        members |= vars(base)
     for name, method in members.items():
         is_public = isinstance(method, FunctionType) and not name.startswith("_")
-        if is_public and not is_checked(method) and _has_parameters(method):
+        if is_public and not hasattr(method, "checks_arguments") and _has_parameters(method):
             setattr(kind, name, checked(method))
     return kind
 
 
-def is_checked(method: object) -> bool:
-    """Whether a method checks its arguments."""
-    return hasattr(method, "checks_arguments")
-
-
 def checked(method: F) -> F:
     """Return a method or `__init__` that checks its arguments, by annotations read at first use."""
-    is_constructor = method.__name__ == "__init__"
-    title = method.__qualname__.split(".")[-2] if is_constructor else method.__name__
-    positional: list[_Parameter] = []
-    named: dict[str, _Parameter] = {}
-
-    def converted(parameter: _Parameter, value: object) -> object:
-        if value is parameter.default:
-            return value
-        try:
-            return parameter.convert(value)
-        except _Refused as refused:
-            if value is None and not parameter.default:  # `None` for "" or (): nothing is given
-                return parameter.default
-            raise ArgumentError(
-                f"{title}(): {parameter.name}{refused.place} is "
-                f"{_described(refused.value)}, expected {refused.expected}"
-            ) from None
+    parameters = cache(partial(_parameters, method))
 
     @wraps(method)
     def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
-        nonlocal positional, named
-        # The annotations are read at the first call, and not at import.
-        if not named:
-            positional, named = _parameters(method)
-        index = 0
-        for parameter in positional[: len(args)]:
-            given = args[index]
+        positional, named = parameters()
+        for parameter, given in zip(positional, args):  # noqa: B905 - the keyword takes longer
             if type(given) is not parameter.usual or (type(given) is str and not given.isascii()):
-                args = (*args[:index], converted(parameter, given), *args[index + 1 :])
-            index += 1  # noqa: SIM113 - enumerate takes longer
+                args = (*map(_Parameter.converted, positional, args), *args[len(positional) :])
+                break
         for name, given in kwargs.items():
-            if name in named and (type(given) is not named[name].usual or type(given) is str):
-                kwargs[name] = converted(named[name], given)
+            if name in named:
+                kwargs[name] = named[name].converted(given)
         return method(self, *args, **kwargs)
 
     call.__dict__["checks_arguments"] = True
@@ -171,19 +163,19 @@ def _hints(method: Any) -> dict[str, Any]:
 def _parameters(method: Any) -> tuple[list[_Parameter], dict[str, _Parameter]]:
     """Return the parameters that can be given by position, and all parameters by name."""
     hints = _hints(method)
+    title = method.__qualname__.removesuffix(".__init__").rpartition(".")[2]
     positional = []
     named = {}
-    for parameter in list(inspect.signature(method).parameters.values())[1:]:
+    for name, parameter in list(inspect.signature(method).parameters.items())[1:]:
         if parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
-            hint = hints.get(parameter.name, Any)
-            is_duration = parameter.name in _DURATIONS
-            plain = (option for option in (hint, *get_args(hint)) if option in _NEED_NO_LOOK)
-            is_single = get_origin(hint) in (None, Union, UnionType)
-            usual = next(plain, None) if is_single and not is_duration else None  # NaN is a float
+            hint = hints.get(name, Any)
+            is_duration = name in _DURATIONS
+            first = get_args(hint)[0] if isinstance(hint, UnionType) else hint
+            usual = first if first in _NEED_NO_LOOK and not is_duration else None  # NaN is a float
             convert = _conversion(hint, is_duration=is_duration)
-            named[parameter.name] = _Parameter(parameter.name, usual, convert, parameter.default)
+            named[name] = _Parameter(f"{title}(): {name}", usual, convert, parameter.default)
             if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
-                positional.append(named[parameter.name])
+                positional.append(named[name])
     return positional, named
 
 
@@ -218,7 +210,7 @@ def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
         return _provider if hasattr(origin, "providedBy") else _unchanged
     if origin.__name__ == "PluginAgent":
         return _agent
-    return partial(_member if issubclass(origin, Enum) else _instance, origin)
+    return partial(_choice if issubclass(origin, Enum) else _instance, origin)
 
 
 # The conversions.
@@ -235,10 +227,8 @@ def _text(value: object) -> str:
         return os.fsdecode(value)
     if isinstance(value, bytes | bytearray):
         return value.decode("utf-8", "surrogateescape")
-    if isinstance(value, Enum):
-        text = getattr(value, "text", None)
-        if isinstance(text, str):
-            return text
+    if isinstance(value, Enum) and hasattr(value, "text"):
+        return str(value.text)
     raise _Refused(value, "a string")
 
 
@@ -324,18 +314,12 @@ def _agent(value: object) -> object:
     return value
 
 
-def _choice(choices: tuple[object, ...], value: object) -> object:
-    if value not in choices:
-        raise _Refused(value, f"one of {', '.join(map(repr, choices))}")
-    return choices[choices.index(value)]
-
-
-def _member(kind: type[Enum], value: object) -> object:
-    """Return the member of an enum that equals `value`; serfd's enums also equal their text."""
-    for member in kind:
-        if member == value:
-            return member
-    texts = (repr(getattr(member, "text", member.name)) for member in kind)
+def _choice(choices: Any, value: object) -> object:
+    """Return the choice that equals `value`. A member of serfd's enums also equals its text."""
+    for choice in choices:
+        if choice == value:
+            return choice
+    texts = (repr(getattr(choice, "text", choice)) for choice in choices)
     raise _Refused(value, f"one of {', '.join(texts)}")
 
 
@@ -359,8 +343,7 @@ def _problem(value: Any) -> object:
     fields = {
         name: _at(f".{name}", convert, getattr(value, name)) for name, convert in _PROBLEM.items()
     }
-    problem = structs.replace(value, **fields)
-    return value if problem == value else problem
+    return structs.replace(value, **fields)
 
 
 def _sequence(kind: object, convert: _Convert, value: object) -> object:
