@@ -55,15 +55,11 @@ def later_fields(kind: type[InstanceFields]) -> type[Struct]:
 
     serfd stores and sends these fields apart, so that a member that lacks one can read the rest.
     """
-    fields = [
-        (
-            field.name,
-            field.type,
-            field.default if field.default is not msgspec.NODEFAULT else _made_by(field),
-        )
-        for field in msgspec.structs.fields(kind)
-        if field.name not in _FIRST
-    ]
+    fields = []
+    for field in msgspec.structs.fields(kind):
+        if field.name not in _FIRST:
+            default = msgspec.field(default=field.default, default_factory=field.default_factory)  # type: ignore[call-overload]
+            fields.append((field.name, field.type, default))
     return msgspec.defstruct("LaterFields", fields, frozen=True, kw_only=True, omit_defaults=True)
 
 
@@ -92,7 +88,3 @@ def texts_in(value: object) -> Iterator[str]:
     elif isinstance(value, tuple | list):
         for element in value:
             yield from texts_in(element)
-
-
-def _made_by(field: msgspec.structs.FieldInfo) -> Any:
-    return msgspec.field(default_factory=field.default_factory)

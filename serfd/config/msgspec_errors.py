@@ -9,6 +9,13 @@ from msgspec import inspect
 
 from serfd.base.errors import ConfigError
 from serfd.base.text import cut
+from serfd.config.declared_types import (
+    Types,
+    choices_of,
+    types_of,
+    types_of_entries,
+    types_of_key,
+)
 
 _KEY_OR_INDEX = re.compile(r"\[[^]]+\]|[^.[]+")
 """Matches one step of a path such as `.services[...].tags[1]`."""
@@ -40,7 +47,7 @@ class Invalid(NamedTuple):
     takes_strings: bool = False
     """Whether the value at that place should be a list of strings."""
     known_keys: tuple[str, ...] = ()
-    """With `unknown_key`, the keys that the table at that place may have."""
+    """The keys that a table at that place may have."""
 
     @property
     def is_wrong_value(self) -> bool:
@@ -110,18 +117,19 @@ def parse(
             # The value is a set, which has no indexes; or the path is not one of `table`, because
             # the error comes from a `convert` that the settings class has called itself.
             break
-    allowed = _allowed(kind, steps) if what.startswith("Invalid enum value") else ""
-    if allowed:
+    kinds = types_of(kind)
+    for key in steps:
+        kinds = types_of_entries(kinds) if isinstance(key, int) else types_of_key(kinds, key)
+    entry_kinds = types_of_entries(kinds)
+    key_kinds = [table.key_type for table in kinds if isinstance(table, inspect.DictType)]
+    choices = choices_of([*kinds, *key_kinds])
+    if choices and what.startswith("Invalid enum value"):
+        allowed = ", ".join(map(str, choices)) + (", or a list" if entry_kinds else "")
         what = f"{what.removeprefix('Invalid enum value ')} is unknown, expected one of {allowed}"
-        if _types_at(inspect.type_info(kind), [*steps, 0]):
-            what += ", or a list"
     unknown = re.fullmatch(r"Object contains unknown field `(.*)`", what)
     missing = re.fullmatch(r"Object missing required field `(.*)`", what)
-    # If a list was expected, the further step 0 leads to the types of its items.
-    items = _types_at(inspect.type_info(kind), [*steps, 0]) if "Expected `array" in what else []
-    tables = _types_at(inspect.type_info(kind), steps) if unknown else []
-    fields = (
-        field for info in tables if isinstance(info, inspect.StructType) for field in info.fields
+    has_strings = any(
+        isinstance(entry, inspect.StrType | inspect.LiteralType) for entry in entry_kinds
     )
     return Invalid(
         what,
@@ -129,40 +137,28 @@ def parse(
         found,
         unknown_key=unknown[1] if unknown is not None else "",
         missing_key=missing[1] if missing is not None else "",
-        takes_strings=any(
-            isinstance(item, inspect.StrType | inspect.LiteralType) for item in items
-        ),
-        known_keys=tuple(field.encode_name for field in fields),
+        takes_strings=has_strings and "Expected `array" in what,
+        known_keys=_known_keys(kinds),
     )
 
 
-def unknown_keys(table: Mapping[str, Any], kind: type) -> list[tuple[str, str]]:
-    """Return each key that `kind` refuses, with its table's place; msgspec names only the first."""
+def unknown_keys(value: object, kinds: Types, place: str = "") -> Iterator[Invalid]:
+    """Yield an error for each key that the types refuse; msgspec names only the first."""
+    if isinstance(value, Mapping):
+        is_strict = any(getattr(kind, "forbid_unknown_fields", False) for kind in kinds)
+        for key, entry in value.items():
+            if inner := types_of_key(kinds, key):
+                yield from unknown_keys(entry, inner, f"{place}.{key}")
+            elif is_strict:
+                yield Invalid("", place[1:], value, key, known_keys=_known_keys(kinds))
+    elif isinstance(value, list | tuple) and (inner := types_of_entries(kinds)):
+        for index, entry in enumerate(value):
+            yield from unknown_keys(entry, inner, f"{place}[{index}]")
 
-    def within(value: Any, info: inspect.Type, place: str) -> Iterator[tuple[str, str]]:
-        match info, value:
-            case inspect.Metadata(type=inner), _:
-                yield from within(value, inner, place)
-            case inspect.UnionType(types=types), _:
-                for option in types:
-                    yield from within(value, option, place)
-            case inspect.StructType(fields=fields) as struct, Mapping():
-                known = {field.encode_name: field.type for field in fields}
-                for key, entry in value.items():
-                    if key in known:
-                        yield from within(entry, known[key], f"{place}.{key}")
-                    elif struct.forbid_unknown_fields:
-                        yield key, place[1:]
-            case inspect.DictType(value_type=inner), Mapping():
-                for key, entry in value.items():
-                    yield from within(entry, inner, f"{place}.{key}")
-            case inspect.CollectionType(item_type=inner), list() | tuple():
-                for index, entry in enumerate(value):
-                    yield from within(entry, inner, f"{place}[{index}]")
-            case _:
-                pass
 
-    return list(within(table, inspect.type_info(kind), ""))
+def _known_keys(kinds: Types) -> tuple[str, ...]:
+    tables = (kind for kind in kinds if isinstance(kind, inspect.StructType))
+    return tuple(field.encode_name for table in tables for field in table.fields)
 
 
 def _requirement(types: str, constraint: str, got: str, *, found: object) -> str:
@@ -190,33 +186,3 @@ def _shortened(value: Any, steps: Sequence[Any], keys: Sequence[Any]) -> Any:
     copy: Any = dict(value) if isinstance(value, Mapping) else list(value)
     copy[steps[0]] = _shortened(value[steps[0]], steps[1:], keys)
     return copy
-
-
-def _allowed(kind: type, steps: Sequence[Any]) -> str:
-    """List the values of the literal or enumeration that `steps` lead to."""
-    values: list[object] = []
-    for info in _types_at(inspect.type_info(kind), steps):
-        if isinstance(info, inspect.LiteralType):
-            values += info.values
-        elif isinstance(info, inspect.EnumType):
-            values += [member.value for member in info.cls]
-    return ", ".join(map(str, values))
-
-
-def _types_at(info: inspect.Type, steps: Sequence[Any]) -> list[inspect.Type]:
-    """Return the types that are allowed where `steps` lead; for a dictionary, those of its keys."""
-    match info, steps:
-        case inspect.Metadata(type=inner), _:
-            return _types_at(inner, steps)
-        case inspect.UnionType(types=types), _:
-            return [found for option in types for found in _types_at(option, steps)]
-        case inspect.DictType(key_type=inner), []:
-            return _types_at(inner, steps)
-        case inspect.DictType(value_type=inner) | inspect.CollectionType(item_type=inner), _:
-            return _types_at(inner, steps[1:])
-        case inspect.StructType(fields=fields), [key, *rest]:
-            return [
-                found for f in fields if f.encode_name == key for found in _types_at(f.type, rest)
-            ]
-        case _:
-            return [] if steps else [info]

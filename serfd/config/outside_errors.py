@@ -50,14 +50,14 @@ def hide_outside_values(error: ConfigError, *tables: object) -> bool:
     message = str(error)
     # Find the settings to blame: those whose value the error quotes, or else those that it names.
     suspects = [text for text in texts if _is_within(text, error)]
-    public = _public_texts(tables)
-    quoted = [text for text in suspects if _hidden(message, [text], public) != message]
+    public = {text for text in texts_in(tables) if not isinstance(text, OutsideText)}
+    quoted = [text for text in suspects if without_values(message, [text], public) != message]
     blamed = quoted or [text for text in suspects if _is_named(text, message)]
     if not blamed and HIDDEN in message:  # a value was hidden earlier, and may be any of them
         blamed = suspects
     # Booleans, ports and `IP:PORT` from variables are no secrets, and stay visible.
     secrets = [text for text in texts if text.may_be_secret]
-    message = _hidden(message, secrets, public)
+    message = without_values(message, secrets, public)
     message = ". ".join([message, *stray_characters(blamed[:LINES_MAX])])
     lines = _lines_of(blamed)
     if lines:
@@ -88,35 +88,26 @@ def naming_outside_lines(*tables: object) -> Iterator[None]:
         raise
 
 
-def without_values(message: str, values: Iterable[OutsideText], tables: object = ()) -> str:
+def without_values(
+    message: str, values: Iterable[OutsideText], public: Set[str] = frozenset()
+) -> str:
     """Return a message without what it quotes of some values.
 
-    The keys and the ordinary values of `tables` stay, even if one of the values contains them.
+    Their keys and the `public` texts stay, even if one of the values contains them.
     """
-    return _hidden(message, values, _public_texts(tables))
-
-
-def _public_texts(tables: object) -> set[str]:
-    return {text for text in texts_in(tables) if not isinstance(text, OutsideText)}
-
-
-def _hidden(message: str, values: Iterable[OutsideText], public: Set[str]) -> str:
-    keys: set[str] = set()
+    public = set(public)
     # A check may quote a value as it is, escaped, or converted to a number.
     forms = []
     for value in values:
-        keys.update(value.keys)
+        public.update(value.keys)
         forms += [value, repr(value)[1:-1]]
         with suppress(ValueError):
             forms.append(repr(float(value)))
     known = "\0".join(forms).lower()
 
-    def is_public(text: str) -> bool:
-        return text in public or text in keys
-
     def shown_piece(found: re.Match[str]) -> str:
         piece = found[0]
-        if piece == HIDDEN or is_public(piece):
+        if piece == HIDDEN or piece in public:
             return piece
         return HIDDEN if _occurs(piece, known) else re.sub(_BARE_WORD, shown_word, piece)
 
@@ -124,12 +115,12 @@ def _hidden(message: str, values: Iterable[OutsideText], public: Set[str]) -> st
         word = found[0]
         # A short word may occur in a value by chance, so it is hidden only after ", not ".
         is_value = len(word) >= LENGTH_MIN or found.string.endswith(", not ", 0, found.start())
-        return HIDDEN if is_value and not is_public(word) and _occurs(word, known) else word
+        return HIDDEN if is_value and word not in public and _occurs(word, known) else word
 
     def hide(part: str) -> str:
         # Hide the whole values first, and then the pieces that remain of shortened or split ones.
         for form in sorted(forms, key=len, reverse=True):
-            if len(form) >= LENGTH_MIN and not is_public(form):
+            if len(form) >= LENGTH_MIN and form not in public:
                 part = part.replace(form, HIDDEN)
         return re.sub(_PIECE, shown_piece, part)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from serfd.base import user_files
@@ -30,33 +31,23 @@ _IF_KEY = "; write the key in base64, which a Kubernetes Secret takes in stringD
 _IF_VALUE = ". If that is the value itself, move it above the first [table] of the file"
 
 
+@dataclass
 class OutsideTable:
     """The table [from_env] or [from_file] of one configuration file."""
 
-    def __init__(
-        self,
-        file: str,
-        name: str,
-        variables: Variables,
-        with_line: Callable[[str, str], str],
-        stand_in: Callable[[str], str] = str,
-    ) -> None:
-        """Prepare to fetch the values.
+    file: str
+    name: str
+    """The name of the table."""
+    variables: Variables
+    with_line: Callable[[str, str], str]
+    """Returns `FILE:LINE` for a file and a place in it."""
+    stand_in: Callable[[str], str]
+    """Returns the file to read in place of one that the table names."""
 
-        Args:
-            file: the path of the file that has the table.
-            name: the name of the table.
-            variables: finds the variables.
-            with_line: returns `FILE:LINE` for a file and a place in it.
-            stand_in: returns the file to read in place of one that the table names.
-        """
-        self.source = f"{file} [{name}]"
+    @property
+    def source(self) -> str:
         """The name of the source that the table stands for."""
-        self._file = file
-        self._name = name
-        self._variables = variables
-        self._with_line = with_line
-        self._stand_in = stand_in
+        return f"{self.file} [{self.name}]"
 
     def fetch(self, origins: object, keys: tuple[str, ...] = ()) -> Any:
         """Return the table, or its part at `keys`, with an `OutsideText` in place of each name.
@@ -73,8 +64,8 @@ class OutsideTable:
         try:
             text = self._text(origins, keys)
         except ConfigError as error:
-            place = ".".join((self._name, *keys))
-            line = self._with_line(self._file, place)
+            place = ".".join((self.name, *keys))
+            line = self.with_line(self.file, place)
             raise type(error)(f"{line}: {place}: {error}") from None
         text.keys = keys
         text.source = self.source
@@ -82,8 +73,8 @@ class OutsideTable:
 
     def _text(self, origin: object, keys: tuple[str, ...]) -> OutsideText:
         if not keys or keys[0] in OUTSIDE_TABLES:
-            raise ConfigError(f"expected a table of settings, as in {self._name}.tags.role")
-        if self._name == FROM_ENV:
+            raise ConfigError(f"expected a table of settings, as in {self.name}.tags.role")
+        if self.name == FROM_ENV:
             return self._variable(origin, keys)
         return self._content(origin, keys)
 
@@ -94,7 +85,7 @@ class OutsideTable:
         is_optional = name != origin
         if is_optional and keys[0] in _PROTECTIONS:
             raise ConfigError("it cannot be optional, since serfd would run unprotected without it")
-        value = self._variables(name)
+        value = self.variables(name)
         # Compose passes an unset variable on as empty, and an empty key would mean no encryption.
         text = _between_line_breaks(value or "")
         if re.search("[\ud800-\udfff]", text):
@@ -113,9 +104,9 @@ class OutsideTable:
         if _takes_path(keys):
             # Errors would show the content, perhaps a key, as the name of a missing file.
             raise ConfigError("this setting takes the path itself; move it out of [from_file]")
-        path = os.path.join(os.path.dirname(self._file), origin)
+        path = os.path.join(os.path.dirname(self.file), origin)
         try:
-            text = OutsideText(read_value(self._stand_in(path)))
+            text = OutsideText(read_value(self.stand_in(path)))
         except (OSError, ValueError) as error:
             why = _why_unusable(origin, path, error)
             if "encrypt_key" in keys:  # the file may have the key's raw bytes

@@ -6,6 +6,7 @@ values count as not given (spec/agent 1).
 
 from __future__ import annotations
 
+import json
 import math
 import re
 
@@ -57,6 +58,7 @@ _WORDS: Mapping[type, str] = {
     dict: "an object",
 }  # fmt: skip
 _FOUND: Mapping[type, str] = {**_WORDS, float: "a number", list: "a list", type(None): "null"}
+_NOT_SERFS = "; Serf has no such key, and settings that only serfd has belong in a .toml file"
 _SHOWN_MAX = 60
 """Characters that an error shows of a key."""
 _SURROGATE = re.compile("[\ud800-\udfff]")
@@ -73,13 +75,10 @@ def read(text: str) -> dict[str, Any]:
 
     Raises ValueError, which names the key, what was found and what was expected, but no value.
     """
-    return significant(
-        {
-            key: value
-            for key, value in _checked(_parse(text), KEYS, "").items()
-            if key not in _WITHOUT_EFFECT
-        }
-    )
+    table = _checked(_parse(text), KEYS, "")
+    for key in _WITHOUT_EFFECT:
+        table.pop(key, None)
+    return significant(table)
 
 
 def significant(table: Mapping[str, Any]) -> dict[str, Any]:
@@ -108,8 +107,6 @@ def _is_unset(key: str, value: Any) -> bool:
 
 
 def _parse(text: str) -> dict[str, Any]:
-    import json  # only now: `serfctl init` and the daemon start faster
-
     if not text.strip():
         raise ValueError("not valid JSON: the file is empty, expected at least {}")
     outline = re.sub('"[^"]*"?', "", text.replace("\\\\", "").replace('\\"', ""))
@@ -119,12 +116,9 @@ def _parse(text: str) -> dict[str, Any]:
     )
     try:
         # As in Serf, anything after the object is ignored.
-        found, _ = decoder.raw_decode(text.lstrip(" \t\r\n"))
+        found, _ = decoder.raw_decode(text, len(text) - len(text.lstrip(" \t\r\n")))
     except json.JSONDecodeError as error:
-        at = error.pos + len(text) - len(text.lstrip(" \t\r\n"))
-        line = text.count("\n", 0, at) + 1
-        column = at - text.rfind("\n", 0, at)
-        place = f"line {line} column {column}{syntax_hint(text, at)}"
+        place = f"line {error.lineno} column {error.colno}{syntax_hint(text, error.pos)}"
         raise ValueError(f"not valid JSON: {error.msg}: {place}") from None
     except RecursionError:
         raise ValueError("not a configuration: its lists and objects are too deep") from None
@@ -164,9 +158,11 @@ def _checked(found: Mapping[str, Any], known: Mapping[str, type], inside: str) -
     """Return the values by their canonical names, without null. `inside` is a prefix in errors."""
     names = {key.lower(): key for key in known}
     if unknown := [name for name in found if name.lower() not in names]:
-        raise ValueError(
-            all_of(unknown, lambda name: f"unknown key {_shown(inside + name)}{_hint(name, known)}")
-        )
+
+        def explain(name: str) -> str:
+            return f"unknown key {_shown(inside + name)}{hint(name, known) or _NOT_SERFS}"
+
+        raise ValueError(all_of(unknown, explain))
     table: dict[str, Any] = {}
     for name, value in found.items():
         key = names[name.lower()]
@@ -199,12 +195,6 @@ def _text(key: str, value: Any) -> str:
     if not isinstance(value, str):
         raise ValueError(f"{key}: found {_FOUND[type(value)]}, expected a string")
     return _SURROGATE.sub("\ufffd", value)
-
-
-def _hint(name: str, known: Mapping[str, type]) -> str:
-    if advice := hint(name, known):
-        return advice
-    return "; Serf has no such key, and settings that only serfd has belong in a .toml file"
 
 
 def _shown(name: str) -> str:

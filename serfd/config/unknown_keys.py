@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from serfd.base.text import cut, nearest
 
 TYPE_CHECKING = False
@@ -54,8 +56,6 @@ def hint(key: str, known: Collection[str]) -> str:
 
 def meant(key: str, known: Collection[str]) -> str:
     """Return the known key that the author of `key` has probably meant, or an empty string."""
-    import re  # only a mistake needs it
-
     key = cut(key).lower().replace("-", "_")
     if "retry_join" in known:  # these are serfd's own settings, and not those of a table
         for setting, pattern in _GUESSES.items():
