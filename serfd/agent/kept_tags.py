@@ -7,6 +7,7 @@ from typing import Any
 from msgspec import Struct
 from twisted.internet.defer import Deferred
 
+from serfd.agent.tag_changes import to_set_and_delete
 from serfd.system.storage.state_file import StateFile
 from serfd.system.subprocesses.pid_file import boot_id
 
@@ -49,8 +50,7 @@ class KeptTags:
             self._changes = stored.tags
         changes = self._changes.items()
         self.forget([tag for tag, change in changes if change.configured != configured.get(tag)])
-        to_set = {tag: change.value for tag, change in changes if change.value is not None}
-        return to_set, [tag for tag in self._changes if tag not in to_set]
+        return to_set_and_delete({tag: change.value for tag, change in changes})
 
     def note(self, tags: Mapping[str, str], deleted: Sequence[str]) -> Deferred[str]:
         """Store a client's change. Fires when that is done, or has failed and is a problem."""

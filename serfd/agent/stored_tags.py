@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
+from serfd.agent.tag_changes import to_set_and_delete
 from serfd.base.errors import CommandError
 from serfd.system.storage.state_file import StateFile
 from serfd.system.storage.tags_file import encode_tags_file
@@ -80,16 +81,16 @@ class StoredTags:
         """Return what the file should contain: the planned tags without the unstored ones."""
         planned = self._planned_tags()
         with suppress(CommandError):  # a waiting change of `health` may displace other tags
-            tags, delete = _to_set_and_delete(self._all_unwritten())
-            planned = self._node.tags_after(tags, delete=delete)
+            planned = self._tags_after(self._all_unwritten())
         return _changed(planned, dict.fromkeys(self._unstored()))
 
-    def _check_length(self, change: _Change) -> None:
-        tags, delete = _to_set_and_delete(change)
-        self._node.tags_after(tags, delete=delete)
+    def _tags_after(self, change: _Change) -> dict[str, str]:
+        """Raises CommandError if they would be too long."""
+        tags, delete = to_set_and_delete(change)
+        return self._node.tags_after(tags, delete=delete)
 
     async def _store_and_announce(self, change: _Change) -> None:
-        self._check_length(self._all_unwritten() | change)
+        self._tags_after(self._all_unwritten() | change)
         key = object()
         self._unwritten_changes[key] = change
         error = await self.file.save_in_time()
@@ -97,19 +98,19 @@ class StoredTags:
         try:
             if error:
                 raise CommandError(f"the tags are unchanged: {error}")
-            self._check_length(change)  # a change that did not wait may have taken the room
+            self._tags_after(change)  # a change that did not wait may have taken the room
         except CommandError:
             self.file.save_soon()  # the file has the change, or gets it when a hanging write ends
             raise
-        await self._announce(*_to_set_and_delete(change))
+        await self._announce(*to_set_and_delete(change))
 
     async def _announce_and_store(self, change: _Change) -> None:
-        self._check_length(change)
+        self._tags_after(change)
         # The later change wins: `role` is set and waits for the disk, then `role` is deleted.
         for earlier in self._unwritten_changes.values():
             for tag in change:
                 earlier.pop(tag, None)
-        announced = self._announce(*_to_set_and_delete(change))
+        announced = self._announce(*to_set_and_delete(change))
         try:
             await gatherResults([announced, self.file.commit()], consumeErrors=True)
         except FirstError as error:
@@ -124,9 +125,4 @@ def _is_withdrawal(before: Mapping[str, str], change: _Change) -> bool:
 
 
 def _changed(tags: Mapping[str, str], change: _Change) -> dict[str, str]:
-    return _to_set_and_delete({**tags, **change})[0]
-
-
-def _to_set_and_delete(change: _Change) -> tuple[dict[str, str], list[str]]:
-    to_set = {tag: value for tag, value in change.items() if value is not None}
-    return to_set, [tag for tag in change if tag not in to_set]
+    return to_set_and_delete({**tags, **change})[0]

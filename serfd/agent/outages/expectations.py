@@ -7,7 +7,6 @@ even if the member that collects them lacks the setting.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -17,8 +16,9 @@ from serfd.agent.outages.outage import UNMET
 from serfd.agent.outages.outages import Outages
 from serfd.agent.outages.records_file import RecordsFile
 from serfd.agent.outages.rules import vanished_services
+from serfd.agent.running_node import RunningNode
 from serfd.base.bounded import BoundedMap
-from serfd.base.problems import ProblemSet, Report, Retraction
+from serfd.base.problems import ProblemSet, Retraction
 from serfd.system.net.timer import Timer
 
 INSTALLED_MAX = 256
@@ -42,15 +42,15 @@ class _Expectation(Retraction):
 class Expectations:
     """Joins the setting `expected_instances` with what plugins have installed."""
 
-    def __init__(self, outages: Outages, reactor: Any, report: Report, file: RecordsFile) -> None:
+    def __init__(self, agent: RunningNode, outages: Outages, state_dir: str) -> None:
         self._outages = outages
-        self._file = file
+        self._file = RecordsFile(agent, state_dir)
         self._configured: Mapping[str, int] = {}
         self._installed: BoundedMap[Retraction, str] = BoundedMap(INSTALLED_MAX)
         self._recently_installed: set[str] = set()
         """The services in `_installed`, and those that have left it within `RELOAD_TIME`."""
-        self._forgetting = Timer(reactor, self._forget_uninstalled)
-        self._problems = ProblemSet(report)
+        self._forgetting = Timer(agent.reactor, self._forget_uninstalled)
+        self._problems = ProblemSet(agent.report_problem)
         self._unfollow: Callable[[], None] | None = None
         self._is_stopped = False
 
@@ -87,9 +87,9 @@ class Expectations:
         # A configured 0 cancels the expectation of a plugin.
         expected = {name: count for name, count in sorted(counts.items()) if count}
         self._outages.expect(expected, self._file.records)
-        if self._outages.expected and self._unfollow is None and not self._is_stopped:
+        if expected and self._unfollow is None and not self._is_stopped:
             self._unfollow = self._outages.follow(self._report, with_shortages=True)
-        elif not self._outages.expected and self._unfollow is not None:
+        elif not expected and self._unfollow is not None:
             self._unfollow()
             self._unfollow = None
         self._report()
@@ -102,13 +102,10 @@ class Expectations:
         if verdict is not None:
             # Only vanished services need this problem: every member can see for itself that one
             # with a critical instance is down.
-            down = [
-                outage for outage in vanished_services(verdict.outages) if not outage.is_pending
-            ]
-            problems = [
-                *(replace(outage.problem, kind=UNMET) for outage in down),
-                *verdict.shortages,
-            ]
+            for outage in vanished_services(verdict.outages):
+                if not outage.is_pending:
+                    problems.append(replace(outage.problem, kind=UNMET))
+            problems += verdict.shortages
             records = verdict.records
         if not self._is_stopped:
             self._file.update(self._outages.expected, records)

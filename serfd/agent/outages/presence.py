@@ -38,15 +38,14 @@ class _OnMember(NamedTuple):
     """As opposed to the maintenance of their whole member."""
 
 
-@dataclass
-class _ServiceState:
+class _ServiceState(Struct):
     """What is known of one service. Each mapping is by the name of the member."""
 
-    by_member: dict[str, _OnMember] = field(default_factory=dict)
-    gaps: dict[str, Gap] = field(default_factory=dict)
-    lost: dict[str, int] = field(default_factory=dict)
+    by_member: dict[str, _OnMember] = {}
+    gaps: dict[str, Gap] = {}
+    lost: dict[str, int] = {}
     """How many instances a member had before it lost one that no longer counts as present."""
-    rebooted_at: dict[str, float] = field(default_factory=dict)
+    rebooted_at: dict[str, float] = {}
     """When a reboot last withdrew instances that have not returned yet. Each of them inherits that
     maintenance, which then looks like an operator's."""
 
@@ -168,15 +167,12 @@ class Presence:
 
         state = self._services[service]
         census = Census()
-        with_own_maintenance = {
-            name for name, on_member in state.by_member.items() if on_member.has_own_maintenance
-        }
-        census.healthy.update(
-            {name: on_member.healthy for name, on_member in state.by_member.items()}
-        )
-        census.withdrawn.update(
-            {name: on_member.withdrawn for name, on_member in state.by_member.items()}
-        )
+        with_own_maintenance = set()
+        for name, on_member in state.by_member.items():
+            census.healthy[name] = on_member.healthy
+            census.withdrawn[name] = on_member.withdrawn
+            if on_member.has_own_maintenance:
+                with_own_maintenance.add(name)
         for instance in away:
             census.withdrawn[instance.member.name] += 1
             if instance.service.health == "maint":

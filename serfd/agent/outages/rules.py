@@ -163,16 +163,13 @@ class OutageRules:
                 found += self._missing_member_outages(absentee, is_pending=now < pending_until)
         # A service is down if it has an instance that is down, and no healthy one. It is pending
         # only while all those instances are.
-        is_pending_by_service: dict[str, bool] = {}
+        services: dict[str, Outage] = {}
         for outage in found:
-            if outage.service and outage.service not in self._healthy_counts:
-                is_pending_by_service[outage.service] = (
-                    is_pending_by_service.get(outage.service, True) and outage.is_pending
-                )
-        services = {
-            name: _service_outage(name, is_pending=is_pending_by_service[name])
-            for name in is_pending_by_service
-        }
+            name = outage.service
+            if not name or name in self._healthy_counts:
+                continue
+            if name not in services or not outage.is_pending:
+                services[name] = _service_outage(name, is_pending=outage.is_pending)
         # An expected service can also be down without a broken instance: all may have vanished.
         shortages = []
         is_starting = now < expected.due_at
@@ -249,7 +246,7 @@ class OutageRules:
     def _missing_member_outages(self, missing: Missing, *, is_pending: bool) -> Iterator[Outage]:
         member = missing.member
         # `verdict` gets here for a rebooting member only when its time to return is over.
-        is_overdue = bool(missing.member.unattended)
+        is_overdue = bool(member.unattended)
         if is_overdue:
             state = "has not come back from its maintenance within return_timeout"
         else:

@@ -65,11 +65,15 @@ class FailingServices:
                 del self._members_by_service[service]
 
     def _count(self, name: str, step: int, *, is_healthy: bool) -> None:
-        counter = self._healthy if is_healthy else self._critical
-        counter[name] += step
-        if not counter[name]:
-            del counter[name]
+        add_count(self._healthy if is_healthy else self._critical, name, step)
         if name in self._critical and name not in self._healthy:
             self.names.add(name)
         else:
             self.names.discard(name)
+
+
+def add_count(counter: Counter[str], name: str, step: int) -> None:
+    """Change a count; one that reaches 0 is removed."""
+    counter[name] += step
+    if not counter[name]:
+        del counter[name]

@@ -16,6 +16,7 @@ from twisted.internet.task import deferLater
 
 from serfd.agent.listeners import Listeners
 from serfd.agent.view.catalog import Catalog
+from serfd.agent.view.failing_services import add_count
 from serfd.agent.view.watches import Watch, Watches
 from serfd.config.instance_fields import declared_fields
 from serfd.events import SERVICES_TAG, Instance, Member, ServiceChange, ServiceEvent, Status
@@ -75,13 +76,18 @@ class ServiceChanges:
         """
         listeners = self._update_listeners if updates else self._listeners
 
-        def removed() -> None:
-            if not self._listeners and not self._update_listeners:
-                self._stop()
-
-        end = listeners.add(listener, removed)
+        end = listeners.add(listener, self._stop_without_listeners)
         if self._watch is None:
-            self._start(reports_existing=reports_existing)
+            self._has_looked = False
+            self._reports_first_look = reports_existing
+            self._watch = watch = Watch(self._watches, Catalog.LISTED, trusted=True)
+
+            def report_if_due() -> None:
+                if watch.take_due():
+                    self._report_changes()
+
+            watch.start(lambda: deferLater(self.clock, 0, report_if_due))
+            self._report_changes()
         return end
 
     @property
@@ -89,31 +95,18 @@ class ServiceChanges:
         """Whether the instances of failed members will be reported shortly."""
         return self._timer is not None and self._timer.active()
 
-    def _start(self, *, reports_existing: bool) -> None:
-        self._has_looked = False
-        self._reports_first_look = reports_existing
-        self._watch = watch = Watch(self._watches, Catalog.LISTED, trusted=True)
-
-        def look_if_due() -> None:
-            if watch.take_due():
-                self._report_changes()
-
-        watch.start(lambda: deferLater(self.clock, 0, look_if_due))
-        self._report_changes()
-
-    def _stop(self) -> None:
+    def _stop_without_listeners(self) -> None:
+        if self._listeners or self._update_listeners:
+            return
         self._cancel_timer()
         if self._watch is not None:
             self._watch.stop()
         self._watch = None
-        for table in (
-            self._reported_by_member,
-            self._total_counts,
-            self._healthy_counts,
-            self._unreported_failures,
-            self._unfetched,
-        ):
-            table.clear()
+        self._reported_by_member.clear()
+        self._total_counts.clear()
+        self._healthy_counts.clear()
+        self._unreported_failures.clear()
+        self._unfetched.clear()
 
     def _report_changes(self) -> None:
         """Compare the changed members' instances with the last report, and call the listeners."""
@@ -189,8 +182,8 @@ class ServiceChanges:
             self._reported_by_member[name] = after
         for instances, step in ((before, -1), (after, 1)):
             for (_, service, _), instance in instances.items():
-                _add(self._total_counts, service, step)
-                _add(self._healthy_counts, service, step if instance.is_healthy else 0)
+                add_count(self._total_counts, service, step)
+                add_count(self._healthy_counts, service, step if instance.is_healthy else 0)
         for key in sorted({*before, *after}):
             yield before.get(key), after.get(key)
 
@@ -238,9 +231,3 @@ def _is_update(old: Instance | None, new: Instance | None) -> bool:
 
 def _lacks_services(member: Member | None) -> bool:
     return member is not None and SERVICES_TAG in member.tags and not member.services
-
-
-def _add(counter: Counter[str], name: str, step: int) -> None:
-    counter[name] += step
-    if not counter[name]:
-        del counter[name]

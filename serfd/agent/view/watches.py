@@ -5,16 +5,15 @@ The agent has one `Watches`, which passes each change of a member to every open 
 
 import logging
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from serfd.agent.listeners import Listeners
 from serfd.agent.view.catalog import ServiceRule
+from serfd.agent.view.failing_services import FailingServices
 from serfd.events import Member
-
-if TYPE_CHECKING:
-    from serfd.agent.view.failing_services import FailingServices
 
 INDEXES_MAX = 8
 """Results of `grouped` that one watch keeps up to date."""
@@ -115,8 +114,6 @@ class Watches:
         This comes before the watches get a change, so that no plugin finds a service empty.
         """
         if self.serves_when_all_fail and self._failing is None:
-            from serfd.agent.view.failing_services import FailingServices
-
             self._failing = FailingServices(self.rules, self.everybody().values())
         names = set() if self._failing is None else self._failing.names
         # A distrusted view must not change the set: a node that is cut off sees nearly all
@@ -220,6 +217,10 @@ class Watch:
         self._notify = notify
         self.report_change()
         return self.stop
+
+    def start_calling(self, function: Callable[[], object], clock: Any) -> None:
+        """Follow the members, and call `function` in the reactor's iteration after each change."""
+        self.start(lambda: deferLater(clock, 0, lambda: function() if self.take_due() else None))
 
     def stop(self) -> None:
         """Stop following; from now on each read looks at all members."""
