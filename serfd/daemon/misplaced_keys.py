@@ -18,8 +18,7 @@ from serfd.plugin_host.loading.drop_ins import Refusal
 
 def refuse_unprotected_start(config: Config, refusals: Sequence[Refusal]) -> None:
     """Raise ConfigError if the only key or RPC token is in the table of a refused drop-in."""
-    is_encrypted = config.encrypt_key or config.keyring_file
-    missing = [] if is_encrypted else ["encrypt_key", "keyring_file"]
+    missing = [] if config.has_key else ["encrypt_key", "keyring_file"]
     missing += [] if config.rpc_auth else ["rpc_auth"]
     for refusal in refusals:
         for key in missing:
@@ -51,7 +50,7 @@ def withhold_keys(
     An unencrypted member withholds an `encrypt_key` in `meta` that has the form of a key. The
     configuration `at_start` decides that, because a reload does not switch encryption on.
     """
-    if at_start.encrypt_key or at_start.keyring_file:
+    if at_start.has_key:
         return services, []
     announced = dict(services)
     problems = []

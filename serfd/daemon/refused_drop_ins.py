@@ -25,7 +25,8 @@ class RefusedDropIns:
     def __init__(self, report: Report) -> None:
         self._problems = ProblemSet(report)
         self._loading_refusals: Sequence[Refusal] = ()
-        self._first_tags_refusals: list[tuple[LoadedPlugin, Refusal]] = []
+        self._first_tags_refusals: dict[str, tuple[object, Refusal]] = {}
+        """By name, the plugin's instance and the failure of its `first_tags`."""
         self._loaded_names: set[str] = set()
         self.unloaded: set[str] = set()
         """The names of the drop-ins that should run, but could not be loaded."""
@@ -33,15 +34,16 @@ class RefusedDropIns:
     @property
     def current(self) -> list[Refusal]:
         """The refusals that are listed now."""
-        return [*self._loading_refusals, *(refusal for _, refusal in self._first_tags_refusals)]
+        of_first_tags = (refusal for _, refusal in self._first_tags_refusals.values())
+        return [*self._loading_refusals, *of_first_tags]
 
     def loaded(self, plugins: Sequence[LoadedPlugin], refusals: Sequence[Refusal]) -> None:
         """Take the outcome of the start or of a reload in place of the previous one."""
         # A failure of `first_tags` stays listed only if the reload has kept that plugin object.
         instances = {id(plugin.plugin) for plugin in plugins}
-        self._first_tags_refusals = [
-            pair for pair in self._first_tags_refusals if id(pair[0].plugin) in instances
-        ]
+        for name, (instance, _) in list(self._first_tags_refusals.items()):
+            if id(instance) not in instances:
+                del self._first_tags_refusals[name]
         self._loading_refusals = refusals
         names = {refused.name for refused in refusals if PLUGIN_NAME.fullmatch(refused.name)}
         # If the whole directory is refused, its files are unknown, so the drop-ins that were there
@@ -56,12 +58,10 @@ class RefusedDropIns:
 
     def first_tags_answered(self, plugin: LoadedPlugin, why: str) -> None:
         """List a plugin whose hook `first_tags` has failed; an empty `why` ends that problem."""
-        self._first_tags_refusals = [
-            pair for pair in self._first_tags_refusals if pair[0].name != plugin.name
-        ]
+        self._first_tags_refusals.pop(plugin.name, None)
         if why:
             refusal = Refusal(plugin.name, f"{why}; it runs without these tags", is_running=True)
-            self._first_tags_refusals.append((plugin, refusal))
+            self._first_tags_refusals[plugin.name] = plugin.plugin, refusal
             _log.error("%s", _cause(refusal))
         self._problems.replace(map(_problem, self.current))
 
