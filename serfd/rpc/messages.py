@@ -166,8 +166,8 @@ class PackedMembers:
 
     def __init__(self, members: Sequence[Member]) -> None:
         self.members = members
-        packed = [pack(_member(member)) for member in members]
-        head = _members_head(len(members))
+        packed = [pack(member_fields(member)) for member in members]
+        head = _list_head("Members", len(members))
         self.body = b"".join((head, *packed))
         """The reply that lists all members."""
         self._ends = array("Q", accumulate(map(len, packed), initial=len(head)))
@@ -178,15 +178,15 @@ class PackedMembers:
         body = self.body
         ends = self._ends
         some = [body[ends[i] : ends[i + 1]] for i in chosen]
-        return b"".join((_members_head(len(some)), *some))
+        return b"".join((_list_head("Members", len(some)), *some))
 
 
-def with_missing(body: bytes, members: Sequence[Member]) -> bytes:
-    """Return a reply of `PackedMembers` with the further key `Missing`, if there are `members`."""
-    if not members:
+def with_list(body: bytes, key: str, entries: Sequence[object]) -> bytes:
+    """Return a reply of `PackedMembers` with a further key, if there are `entries` for it."""
+    if not entries:
         return body
     # Both are packed maps with one key, whose first byte is the header.
-    return b"".join((b"\x82", body[1:], pack({"Missing": list(map(_member, members))})[1:]))
+    return b"".join((b"\x82", body[1:], pack({key: entries})[1:]))
 
 
 def packed_instance(instance: Instance) -> bytes:
@@ -211,15 +211,14 @@ def packed_instance(instance: Instance) -> bytes:
 
 def instances_body(packed: Sequence[bytes]) -> bytes:
     """Encode the reply to `services`."""
-    head = pack({"Instances": None})[:-1] + msgpack.Packer().pack_array_header(len(packed))
-    return b"".join((head, *packed))
+    return b"".join((_list_head("Instances", len(packed)), *packed))
 
 
 def event_body(event: MemberEvent | UserEvent) -> bytes:
     """Encode the body of a stream's record (spec/rpc 6)."""
     match event:
         case MemberEvent():
-            members = [_member(member) for member in event.members]
+            members = list(map(member_fields, event.members))
             return pack({"Event": event.name, "Members": members})
         case UserEvent():
             return pack(
@@ -241,9 +240,7 @@ def query_body(number: int, rest: bytes) -> bytes:
 
 def query_rest(query: Query) -> bytes:
     """Encode the part that is the same for all clients in a record that announces `query`."""
-    fields = {"LTime": query.ltime, "Name": query.name, "Payload": query.payload or None}
-    packed = pack(fields)
-    return packed[1:]
+    return pack({"LTime": query.ltime, "Name": query.name, "Payload": query.payload or None})[1:]
 
 
 def answer_body(answer: QueryAnswer) -> bytes:
@@ -294,12 +291,14 @@ _QUERY_HEAD: Final = b"\x85" + pack({"Event": "query", "ID": 0})[1:-1]
 has the last three."""
 
 
-def _members_head(count: int) -> bytes:
-    head: bytes = b"\x81\xa7Members" + msgpack.Packer().pack_array_header(count)
+def _list_head(key: str, count: int) -> bytes:
+    """Encode a map whose one key has a list, up to the list's first entry."""
+    head: bytes = pack({key: None})[:-1] + msgpack.Packer().pack_array_header(count)
     return head
 
 
-def _member(member: Member) -> dict[str, object]:
+def member_fields(member: Member) -> dict[str, object]:
+    """Return a member as replies and records have it."""
     protocol_min, protocol_max, protocol, delegate_min, delegate_max, delegate = member.versions
     return {
         "Addr": member.addr,

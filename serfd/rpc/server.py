@@ -1,11 +1,10 @@
 """The RPC server: it accepts clients and sends events to their streams (spec/rpc)."""
 
-from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.address import UNIXAddress
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IAddress, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import Factory
 
 from serfd.agent.agent import Agent
@@ -27,7 +26,6 @@ class RpcFactory(Factory):
     def __init__(self, agent: Agent, logs: LogRing, *, auth: str, clock: IReactorTime) -> None:
         """`auth` is the key that clients must show, empty if none; `clock` is the reactor."""
         self.clients = Clients(agent, logs, auth=auth, clock=clock)
-        self._unsubscribe: Callable[[], None] | None = None
 
     def startFactory(self) -> None:
         """The port was opened: start to send events."""
@@ -36,7 +34,6 @@ class RpcFactory(Factory):
 
     def stopFactory(self) -> None:
         """The port was closed: disconnect all clients."""
-        assert self._unsubscribe is not None
         self._unsubscribe()
         for connection in tuple(self.clients.connections):
             connection.hang_up()
@@ -48,20 +45,14 @@ class RpcFactory(Factory):
         """
         return self.clients.all_gone()
 
-    def buildProtocol(self, addr: IAddress | None) -> RpcConnection | None:
+    def buildProtocol(self, addr: Any) -> RpcConnection | None:
         """Return a connection for a client, or None, which closes it, if there are too many."""
-        peer = _peer(addr)
-        source = _source(addr)
+        if isinstance(addr, UNIXAddress):
+            peer = "a process of this machine"
+            source = LOCAL
+        else:
+            peer = str(peer_address(addr.host, addr.port))
+            source = source_of(addr.host)
         if not self.clients.make_room(peer, source):
             return None
         return RpcConnection(self.clients, self.commands, peer, source)
-
-
-def _peer(addr: Any) -> str:
-    if isinstance(addr, UNIXAddress):
-        return "a process of this machine"
-    return str(peer_address(addr.host, addr.port))
-
-
-def _source(addr: Any) -> str:
-    return LOCAL if isinstance(addr, UNIXAddress) else source_of(addr.host)
