@@ -1,8 +1,9 @@
 """The nodes of a simulated cluster by name, and what they see of each other."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
 
-from serfd.events import Status
+from serfd.events import Member, Status
 from serfd.protocol.serf.leaving import Stage
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
@@ -13,18 +14,18 @@ HOST = "n1"
 """The node that runs the plugins."""
 
 
+@dataclass
 class Nodes:
     """Looks nodes up and compares their views."""
 
-    def __init__(self, simulation: Cluster) -> None:
-        self._simulation = simulation
+    simulation: Cluster
 
     def __str__(self) -> str:
-        return f"the nodes are {', '.join(self._simulation.processes)}"
+        return f"the nodes are {', '.join(self.simulation.processes)}"
 
     def running(self, name: str) -> Process:
         """Return the running node of this name. Raises ValueError if there is none."""
-        process = self._simulation.processes.get(name)
+        process = self.simulation.processes.get(name)
         if process is None:
             raise ValueError(f"there is no node {name!r}, {self}")
         if not process.is_running:
@@ -40,12 +41,12 @@ class Nodes:
 
     def in_cluster(self) -> list[Process]:
         """Return the nodes that are running and have not left."""
-        running = self._simulation.running
+        running = self.simulation.running
         return [process for process in running if process.node.stage is Stage.ALIVE]
 
     def peers(self, process: Process) -> list[Process]:
         """Return the other nodes in the cluster that messages of this one can reach."""
-        passes = self._simulation.network.passes
+        passes = self.simulation.network.passes
         return [
             other
             for other in self.in_cluster()
@@ -73,18 +74,12 @@ class Nodes:
         """Whether all peers of this node see it in this status."""
         return all(self.sees(other, process, status) for other in self.peers(process))
 
-    def all_see_address_and_tags(self, process: Process) -> bool:
-        """Whether all peers of this node see it at its address, and with its tags."""
-        own = process.addr, process.node.layer.tags.announced
-        seen = (other.node.member(process.name) for other in self.peers(process))
-        return all(member is not None and (member.addr, member.tags) == own for member in seen)
-
-    def all_see_services(self, process: Process) -> bool:
-        """Whether all peers of this node see its instances as it does."""
+    def all_agree_on(self, process: Process, facts: Callable[[Member], object]) -> bool:
+        """Whether all peers of this node see these facts about it as it does."""
         own = process.node.member(process.name)
         seen = (other.node.member(process.name) for other in self.peers(process))
         return own is not None and all(
-            member is not None and member.services == own.services for member in seen
+            member is not None and facts(member) == facts(own) for member in seen
         )
 
     @staticmethod

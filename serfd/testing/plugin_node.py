@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,6 @@ from serfd.agent.agent import PluginStats
 from serfd.config.settings import Config
 from serfd.plugin_host.delivery.keeping import handles_user_events, keeping_of
 from serfd.plugin_host.loading.building import ModulePlugin
-from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
 from serfd.testing.nodes import HOST, Nodes
 from serfd.testing.virtual_child import as_built
@@ -27,29 +27,20 @@ Tables = Mapping[str, Mapping[str, Any]]
 """The tables `[plugins.NAME]` of a configuration, by name."""
 
 
+@dataclass(eq=False)
 class PluginNode:
     """The plugins of one node: their tables, which outlive its daemon, and the daemon that runs."""
 
-    def __init__(
-        self,
-        name: str,
-        simulation: Cluster,
-        nodes: Nodes,
-        wait: Waiter,
-        config: Config,
-        folders: Sequence[str],
-    ) -> None:
-        """`folders`: the directories in which plugins are looked for; the list may grow."""
-        self.name = name
-        self._simulation = simulation
-        self._nodes = nodes
-        self._wait = wait
-        self._config = config
-        self._folders = folders
-        self._tables: Tables = config.plugins
-        self._daemon: VirtualDaemon | None = None
-        self.stores_user_events = False
-        """Whether a plugin of the daemon that has ended last did so."""
+    name: str
+    _nodes: Nodes
+    _wait: Waiter
+    _config: Config
+    _folders: Sequence[str]
+    """The directories in which plugins are looked for; the list may grow."""
+    _tables: Tables
+    _daemon: VirtualDaemon | None = None
+    stores_user_events: bool = False
+    """Whether a plugin of the daemon that has ended last did so."""
 
     @property
     def is_running(self) -> bool:
@@ -67,7 +58,7 @@ class PluginNode:
         """Start in a daemon's order: plugins collect events, the node joins, plugins start."""
         peers = [other.key for other in self._nodes.peers(process)]
         self._daemon = VirtualDaemon(
-            VirtualMachine(self._simulation, process),
+            VirtualMachine(self._nodes.simulation, process),
             self._with(self._tables),
             # It joins one of the members that it can reach, if there is any.
             lambda agent: JoinOnce(agent, peers[:1]),
@@ -84,7 +75,7 @@ class PluginNode:
         try:
             self._wait.coroutine(self.daemon.stop())
         finally:
-            self._simulation.stop(self.name)
+            self._nodes.simulation.stop(self.name)
             _ = self.daemon.close()
             self.end()
 
@@ -180,6 +171,7 @@ class PluginNode:
         return name
 
 
+@dataclass(eq=False)
 class PluginNodes:
     """The nodes that have a daemon, or had one. All others are bare nodes of the simulator.
 
@@ -187,22 +179,13 @@ class PluginNodes:
     configuration has services.
     """
 
-    def __init__(
-        self,
-        simulation: Cluster,
-        nodes: Nodes,
-        wait: Waiter,
-        config: Config,
-        folders: Sequence[str],
-    ) -> None:
-        """The plugins that `config` enables are those of `n1`."""
-        self._simulation = simulation
-        self._nodes = nodes
-        self._wait = wait
-        self._config = config
-        self._folders = folders
-        self._by_name: dict[str, PluginNode] = {}
-        self._only_for_services: set[str] = set()
+    _nodes: Nodes
+    _wait: Waiter
+    _config: Config
+    """The plugins that it enables are those of `n1`."""
+    _folders: Sequence[str]
+    _by_name: dict[str, PluginNode] = field(default_factory=dict)
+    _only_for_services: set[str] = field(default_factory=set)
 
     def __getitem__(self, name: str) -> PluginNode:
         """Return a node, with a daemon from now on. Raises ValueError if it does not run."""
@@ -240,7 +223,7 @@ class PluginNodes:
         process = self._nodes.running(name)
         config = self._config if name == HOST else self._without_plugins(name)
         self._by_name[name] = node = PluginNode(
-            name, self._simulation, self._nodes, self._wait, config, self._folders
+            name, self._nodes, self._wait, config, self._folders, config.plugins
         )
         node.start(process)
         self._wait.stored_events()

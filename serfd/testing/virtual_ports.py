@@ -1,7 +1,8 @@
 """Ports in a simulated cluster: plugins listen, and tests connect without a network."""
 
 from collections.abc import Callable
-from typing import Any
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
 
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred, succeed
@@ -15,6 +16,8 @@ from serfd.base.errors import ConfigError
 from serfd.protocol.effects import Address
 from serfd.system.net.ports import OpenPort, Received
 from serfd.system.net.sockets import split_setting
+
+T = TypeVar("T")
 
 CLIENT = "127.0.0.1"
 """The default address of clients."""
@@ -107,34 +110,28 @@ class VirtualOpener:
 
     def connect(self, where: str, host: str, settle: Callable[[], None]) -> VirtualClient:
         """Connect to the plugin that listens at `where`. Raises ConnectionRefusedError."""
-        if where not in self._factories:
-            raise ConnectionRefusedError(f"no plugin listens on {where}{_those(self._factories)}")
-        return VirtualClient(self._factories[where], host, settle)
+        return VirtualClient(_listener_at(where, self._factories), host, settle)
 
     def exchange(
         self, where: str, data: bytes, host: str, settle: Callable[[], None]
     ) -> list[bytes]:
         """Send a datagram; return the answers. Raises ConnectionRefusedError."""
-        if where not in self._receivers:
-            raise ConnectionRefusedError(f"no plugin listens on {where}{_those(self._receivers)}")
-        port = self._receivers[where]
+        port = _listener_at(where, self._receivers)
         port.sent.clear()
         port.received(data, Address(host, 50000))
         settle()
         return [answer for answer, to in port.sent if to.host == host]
 
 
+@dataclass(eq=False)
 class _VirtualPort:
     """An open port of a simulated node."""
 
-    def __init__(
-        self, address: str, closed: Callable[[], object], received: Received = lambda *_: None
-    ) -> None:
-        self.address = address
-        self.received = received
-        self.sent: list[tuple[bytes, Address]] = []
-        """The datagrams that the plugin has sent, with their destinations."""
-        self._closed = closed
+    address: str
+    _closed: Callable[[], object]
+    received: Received = lambda *_: None
+    sent: list[tuple[bytes, Address]] = field(default_factory=list)
+    """The datagrams that the plugin has sent, with their destinations."""
 
     def send(self, data: bytes, to: Address) -> None:
         self.sent.append((data, to))
@@ -149,5 +146,8 @@ def _check_free(key: str, where: str, taken: dict[str, Any]) -> None:
         raise ConfigError(f"cannot listen on {where} ({key}): Address already in use")
 
 
-def _those(open_ports: dict[str, Any]) -> str:
-    return f"; the open ports are {', '.join(open_ports)}" if open_ports else ""
+def _listener_at(where: str, open_ports: dict[str, T]) -> T:
+    if where not in open_ports:
+        others = f"; the open ports are {', '.join(open_ports)}" if open_ports else ""
+        raise ConnectionRefusedError(f"no plugin listens on {where}{others}")
+    return open_ports[where]
