@@ -321,7 +321,7 @@ def test_hosts_of_init_rejoin_after_a_key_rotation_and_a_crash(reader: Reader) -
     reader.see(both_alive)
     reader.env["OLD"] = (reader.folder / "a/cluster.key").read_text()
     reader.type(first("operate/encryption.md", "sh"))
-    reader.see("$ grep -cm1 10.0.0.8 a/state/snapshot\n1\n")
+    reader.see("$ grep -cm1 10.0.0.8 a/state/a.snapshot\n1\n")
     reader.type("kill -9 $(cat a.pid)")
     start("a", "10.0.0.7")
     reader.see(both_alive)

@@ -27,7 +27,7 @@ def test_the_printed_command_sets_up_a_further_machine(run, tmp_path, monkeypatc
     assert (tmp_path / "plugins.d").stat().st_mode & 0o777 == 0o755
     assert first.rpc_anonymous == "none"
     assert first.rejoin_after_leave
-    assert first.snapshot_path == f"{first.state_dir}/snapshot" == f"{tmp_path}/state/snapshot"
+    assert (first.state_dir, first.snapshot_path) == (f"{tmp_path}/state", "auto")
     assert first.encrypt_key not in out
     assert json.loads(out)["drain"].endswith("systemctl enable --now serfd-drain")
     assert not any((tmp_path / file).stat().st_mode & 0o007 for file in json.loads(out)["files"])
@@ -54,7 +54,7 @@ def test_the_operators_settings_stay(run, tmp_path):
     (tmp_path / "a.toml").write_text("bind = ':8000'\nstate_dir = '/srv'")
     assert f"-join {HOST}:8000 " in run("init", f"-dir={tmp_path}")[1]
     config = load([tmp_path])
-    assert (config.bind, config.snapshot_path) == (":8000", "/srv/snapshot")
+    assert (config.bind, config.state_dir) == (":8000", "/srv")
 
 
 @pytest.mark.parametrize(
@@ -152,4 +152,4 @@ def test_a_variable_that_the_shell_lacks_comes_from_the_unit(run, tmp_path, monk
     monkeypatch.setattr(unit_variables, "_SHOW", ("echo", f"Environment=STATE={tmp_path}/var"))
     (tmp_path / "a.toml").write_text('from_env.state_dir = "STATE"')
     assert run("init", f"-dir={tmp_path}")[0] == 0
-    assert f"{tmp_path}/var/snapshot" in (tmp_path / "site.toml").read_text()
+    assert "state_dir" not in (tmp_path / "site.toml").read_text()
