@@ -242,7 +242,8 @@ def test_the_map_gives_the_path_of_a_class_whose_name_another_class_has_too() ->
 
 
 def test_every_guarantee_names_a_test_that_exists() -> None:
-    page = (ROOT / "docs/concepts/guarantees.md").read_text(encoding="utf-8")
+    paths = ROOT / "docs/concepts/guarantees.md", ROOT / "docs/spec/guarantees.md"
+    page = "".join(path.read_text(encoding="utf-8") for path in paths)
     table = tomllib.loads((ROOT / "tests/guarantees.toml").read_text(encoding="utf-8"))
     # Each row of a table with two columns is a promise.
     promises = "".join(re.findall(r"^\|---\|---\|\n((?:\|.*\n)+)", page, re.MULTILINE))

@@ -118,7 +118,7 @@ def test_each_valid_version_is_deployed_once_and_in_order(serf_cluster, tmp_path
     monkeypatch.chdir(tmp_path)
     cluster = serf_cluster(3)
     handlers = [f"user:deploy='{HERE}/deploy.sh'"]
-    cluster.load("script", "deploy", on=cluster.names, handlers=handlers, once=True, durable=True)
+    cluster.load("script", "deploy", on=cluster.names, handlers=handlers, once=True)
     for version in "v1.2", "", "-rf", "..", "v1; reboot", "v1\nv2", "v1.3":
         cluster.user_event("deploy", version)
     cluster.restart("n2")

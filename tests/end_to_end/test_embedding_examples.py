@@ -60,12 +60,8 @@ def running(*argv: str, cwd: Path, **env: str) -> "Iterator[subprocess.Popen[byt
         process.wait()
 
 
-def test_the_page_shows_the_files_that_are_type_checked() -> None:
-    examples = (DOCS / "examples").glob("*.py")
-    programs = (file.read_text() for file in examples if not file.name.startswith("test_"))
-    files = {text for text in programs if "from serfd.hooks import Agent" not in text}  # a plugin
-    assert len(files) == 3
-    assert files == set(BLOCKS[1:])
+def test_the_page_shows_the_file_that_is_type_checked() -> None:
+    assert BLOCKS[1:] == [(DOCS / "examples/fastapi_app.py").read_text()]
 
 
 def test_the_first_example_answers_a_query(daemon: AgentProcess, tmp_path: Path) -> None:

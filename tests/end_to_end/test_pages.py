@@ -21,7 +21,6 @@ ELSEWHERE = {
     "operate/logs.md": "systemd/test_logs.py",
     "operate/permissions.md": "systemd/test_permissions.py",
     "guides/containers.md": "systemd/test_containers.py; DNS: system/test_containers.py",
-    "guides/testing-plugins.md": "test_writing_plugins, with the plugins of that guide",
     "guides/recipes.md": "systemd/test_recipes.py",
     "guides/choosing-hosts.md": "system/test_choosing_hosts.py",
     "guides/redis.md": "interop/test_redis.py",
@@ -128,17 +127,12 @@ def test_a_deploy_on_every_host_reaches_one_that_restarts(reader: Reader) -> Non
     reader.see("$ cat deploys.log\nweb1 deployed v2\nweb2 deployed v2\n")
 
 
-def test_a_handler_on_some_hosts_and_coalescing(reader: Reader) -> None:
-    page = "concepts/event-delivery.md"
-    [purge] = (block.text for block in blocks(page) if "[plugins.purge]" in block.text)
-    purge = purge.replace("/usr/local/bin/purge", "echo $SERF_SELF_NAME >> purged")
+def test_coalescing(reader: Reader) -> None:
     opened = 'event_handlers = ["user:open=cat >> $SERF_SELF_NAME.opened"]\n'
-    reader.start("web1", "10.0.0.7", f'{opened}tags = {{ role = "web" }}\n{purge}')
-    reader.start("db1", "10.0.0.8", f'{opened}tags = {{ role = "db" }}\n{purge}')
-    reader.type("serfctl event purge")
-    reader.see("$ cat purged\nweb1\n")
+    reader.start("web1", "10.0.0.7", opened)
+    reader.start("db1", "10.0.0.8", opened)
     reader.follow("concepts/event-delivery.md", skipped={}, after="## The mailbox")
-    reader.see("$ grep -x '[ab]' db1.opened\nb\n$ cat purged\nweb1\n")
+    reader.see("$ grep -x '[ab]' db1.opened\nb\n")
 
 
 def test_versions_and_rollback(reader: Reader) -> None:
@@ -335,16 +329,7 @@ def test_writing_plugins(reader: Reader) -> None:
     reader.type("serfd --config-dir etc --bind 10.0.0.7 --rpc-addr $SERF_RPC_ADDR")
     here = {"/etc/serfd": "etc", "serfctl reload": "serfctl reload 2>&1"}
     reader.follow("guides/plugins.md", here=here, skipped={})
-    running = "$ serfctl plugins | awk '/^[a-z]+  +running/ {print $1}'\njournal\n"
-    reader.see(running)
-    reader.type("serfctl leave")
-
-    web1, start = (first("guides/testing-plugins.md", language) for language in ("toml", "sh"))
-    (reader.folder / "web1.toml").write_text(web1)
-    del reader.env["SERF_RPC_ADDR"]
-    reader.type("mkdir plugins.d; cp journal.py plugins.d; cp etc/plugins.toml .")
-    reader.type(f"{start}wait")
-    reader.see(running)
+    reader.see("$ serfctl plugins | awk '/^[a-z]+  +running/ {print $1}'\njournal\n")
 
 
 def test_dropping_in_plugins(reader: Reader) -> None:

@@ -117,12 +117,9 @@ def test_the_guides_plugin_opens_one_ticket(serf_cluster, tmp_path, monkeypatch)
 
 def test_the_guides_configuration_runs_the_guides_plugin(serf_cluster, tmp_path):
     save_the_guides_plugins(tmp_path)
-    files = [tmp_path / "plugins.toml", tmp_path / "web1.toml"]
-    pages = section("Install it") + (ROOT / "docs/guides/testing-plugins.md").read_text()
-    texts = re.findall(r"```toml\n(.*?)```", pages, re.DOTALL)
-    for file, text in zip(files, texts, strict=True):
-        file.write_text(text)
-    cluster = serf_cluster(1, plugin_dirs=[str(tmp_path)], plugins=load(files).plugins)
+    file = tmp_path / "plugins.toml"
+    file.write_text(found(r"```toml\n(.*?)```", section("Install it"), re.DOTALL))
+    cluster = serf_cluster(1, plugin_dirs=[str(tmp_path)], plugins=load([file]).plugins)
     assert cluster.stats("journal").state == "running"
 
 

@@ -12,7 +12,7 @@ from tests.end_to_end.pages import DOCS, SAVED, blocks
 
 def test_the_page_shows_the_tested_files():
     plugins = [each for each in blocks("guides/recipes.md") if each.language == "python"]
-    assert len(plugins) == 5
+    assert len(plugins) == 4
     for block in plugins:
         name = Path(SAVED.search(block.before)[1]).name
         assert block.text == (DOCS / "examples" / name).read_text()

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.pages import blocks
+from tests.systemd.conftest import installation
 from tests.systemd.guides import Hosts, follow
 from tests.systemd.machines import PROGRAMS, booted
 
@@ -14,11 +14,11 @@ pytestmark = pytest.mark.interop(*PROGRAMS)
 
 @pytest.fixture
 def hosts(can_boot: None, tmp_path: Path) -> Iterator[Hosts]:
-    installation = blocks("start/production.md")[0].text
-    with booted(tmp_path, installation) as machines:
+    files, start = installation()
+    with booted(tmp_path, files) as machines:
         named = dict(zip(("host1", "host2", "host3"), machines, strict=True))
         for name, machine in named.items():
-            machine.run(f"hostname {name}")
+            machine.run(f"hostname {name}\n{start}")
         yield named
 
 

@@ -63,13 +63,12 @@ def hosts(
 
 
 def follow_the_page(hosts: list[Machine]) -> None:
-    [(example, path)] = COPIED.findall((DOCS / "guides/recipes.md").read_text())
-    for host in hosts:
-        host.write(path, (DOCS / example).read_text())
     for block in blocks("guides/recipes.md"):
         text = block.text.replace("10.0.0.", "10.9.0.")
         text = text.replace("https://chat.example.com", "http://10.9.0.1:8000")
         for host in hosts:
+            for example, path in COPIED.findall(block.before):
+                host.write(path, (DOCS / example).read_text())
             if file := SAVED.search(block.before):
                 host.write(file[1], text)
             elif block.language == "sh":
@@ -105,7 +104,6 @@ def test_the_recipes_work_as_printed(hosts: list[Machine]) -> None:
         host.until(f"{STATUS} | grep 'host2|failed'")
         host.until("! grep host2 /var/lib/inventory/members.yaml")
         host.run("grep host2 /var/lib/serfd/known_hosts")
-        host.until("grep -F 'member-failed host2 10.9.0.2 role=[]' /var/lib/serfd/audit.log")
     first.until("test -s /srv/posts")
 
     second.power_on()
