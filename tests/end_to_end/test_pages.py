@@ -272,8 +272,7 @@ def test_from_an_alert_to_the_repair(reader: Reader) -> None:
 
 
 def test_script(reader: Reader) -> None:
-    fails = "serfctl event -wait deploy v2"
-    reader.follow("plugins/script.md", here={fails: f"! {fails} 2>&1"}, skipped={})
+    reader.follow("plugins/script.md", skipped={})
 
 
 def test_owner(reader: Reader) -> None:

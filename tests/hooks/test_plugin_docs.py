@@ -12,18 +12,16 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from twisted.internet.defer import succeed
 
 from plugins.script.failed_runs import OUTPUT_MAX
 from scripts import main_api
 from serfd.base.errors import ConfigError
-from serfd.config.durations import Seconds
 from serfd.config.load import load
 from serfd.config.settings import Config
-from serfd.events import MemberEventKind, QueryAnswer, QueryDone
+from serfd.events import MemberEventKind
 from serfd.hooks import FileSettings, OwnedSettings, Owners, Status, hookimpl
 from serfd.plugin_host.api import specs
-from serfd.system.subprocesses.process import KILL_AFTER, ProcessResult
+from serfd.system.subprocesses.process import KILL_AFTER
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/guides/plugins.md").read_text()
@@ -31,9 +29,7 @@ IN_STEP = (ROOT / "docs/guides/keep-in-step.md").read_text()
 DOCS = GUIDE + "".join(
     (ROOT / f"docs/reference/plugin-{page}.md").read_text() for page in ("toolkit", "runtime")
 )
-SECOND_EXAMPLE, THIRD_EXAMPLE, ALL_HOOKS = (
-    ROOT / "tests/plugin_host" / name for name in ("deploy.py", "servers.py", "tally.py")
-)
+SERVERS, ALL_HOOKS = (ROOT / "tests/plugin_host" / name for name in ("servers.py", "tally.py"))
 
 
 def found(pattern: str, text: str, flags: int = 0) -> str:
@@ -83,9 +79,8 @@ def test_the_asyncio_example_posts_to_a_real_server(serf_cluster, tmp_path, monk
     assert (posted, cluster.member("n1").tags) == ([b"n3"], {"alerted": "yes"})
 
 
-@pytest.mark.parametrize("example", [SECOND_EXAMPLE, THIRD_EXAMPLE], ids=lambda it: it.stem)
-def test_the_examples_in_the_docs_are_the_tested_files(example):
-    assert f"```python\n{example.read_text().rstrip()}\n```" in DOCS
+def test_the_example_in_the_docs_is_the_tested_file():
+    assert f"```python\n{SERVERS.read_text().rstrip()}\n```" in DOCS
 
 
 def save_the_guides_plugins(folder):
@@ -123,42 +118,12 @@ def test_the_guides_configuration_runs_the_guides_plugin(serf_cluster, tmp_path)
     assert cluster.stats("journal").state == "running"
 
 
-def test_the_second_example_works(agent, clock, host, plugins, caplog):
-    (plugins.own / "deploy.py").write_text(SECOND_EXAMPLE.read_text())
-    calls = []
-
-    def run(argv, *, stdin, env, timeout, output_max, pid_file):
-        calls.append(argv)
-        return succeed(ProcessResult(3, b"", b"", timed_out=False, seconds=Seconds(1)))
-
-    def query(name, payload, *, answered, params):
-        calls.append((name, params.tags, params.timeout))
-        answered(QueryAnswer("n2", b"1.2: exit status 3", is_ack=False))
-        return succeed(QueryDone(0, 1, 1))
-
-    agent.run, agent.query = run, query
-    caplog.set_level("INFO")
-    host.attach(plugins.load("deploy"))
-    host.start()
-    before, other = agent.query_happens("deployed"), agent.query_happens("other")
-    for name, payload in (("other", b""), ("deploy", b"1.2"), ("deploy-report", b"")):
-        agent.user_event_happens(name, payload)
-    clock.pump([0] * 4)
-    after = agent.query_happens("deployed")
-    clock.pump([0])
-    assert calls == [["/usr/local/bin/deploy", "1.2"], ("deployed", {"role": "^web$"}, 5.0)]
-    assert agent.responses == [(before, b"nothing"), (after, b"1.2: exit status 3")]
-    assert other not in dict(agent.responses)
-    assert "n2 has 1.2: exit status 3" in caplog.text
-    assert "1 members have answered" in caplog.text
-
-
-def test_the_third_example_writes_its_file_and_logs_a_member_without_a_port(serf_cluster, tmp_path):
+def test_the_example_writes_its_file_and_logs_a_member_without_a_port(serf_cluster, tmp_path):
     cluster, file = serf_cluster(3), tmp_path / "servers"
     table = {"target": file, "statuses": ["alive"], "tags": {"role": "web"}}
     cluster.update_tags("n2", role="web")
     with cluster.errors_allowed():
-        cluster.load(THIRD_EXAMPLE, **table)
+        cluster.load(SERVERS, **table)
         cluster.run(1)
     assert not file.exists()
     assert "n2 has no tag `port`" in cluster.log
