@@ -28,7 +28,7 @@ from serfd.system.net.threads import for_a_thread
 LOOKUPS_MAX = 256
 """Different names that are looked up at the same time; further ones wait."""
 
-_FAMILIES = {IPv4Address: socket.AF_INET, IPv6Address: socket.AF_INET6}
+_ADDRESS_TYPES: dict[int, Any] = {socket.AF_INET: IPv4Address, socket.AF_INET6: IPv6Address}
 _Addresses: TypeAlias = list[IPv4Address | IPv6Address]
 
 
@@ -42,8 +42,7 @@ class _Question(NamedTuple):
         """Block until the system has answered."""
         kind = socket.SOCK_STREAM if self.transport == "TCP" else socket.SOCK_DGRAM
         found = socket.getaddrinfo(self.host, self.port, self.family, kind)
-        types: dict[int, Any] = {family: address_type for address_type, family in _FAMILIES.items()}
-        return [types[family](self.transport, *where) for family, _, _, _, where in found]
+        return [_ADDRESS_TYPES[family](self.transport, *where) for family, *_, where in found]
 
 
 @implementer(IHostnameResolver)
@@ -76,7 +75,7 @@ class SystemResolver:
 
         wanted = [
             family
-            for address_type, family in _FAMILIES.items()
+            for family, address_type in _ADDRESS_TYPES.items()
             if address_type in (addressTypes or ())
         ]
         family = wanted[0] if len(wanted) == 1 else socket.AF_UNSPEC

@@ -1,11 +1,13 @@
 """`Wakeup`: lets a coroutine sleep until something has changed, or a time has come."""
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
+
+from serfd.system.net.timer import Timer
 
 
 class Wakeup:
@@ -18,21 +20,18 @@ class Wakeup:
     def __init__(self, reactor: Any) -> None:
         """`reactor` is the agent's."""
         self._reactor = reactor
-        self._waiting: dict[Deferred[None], IDelayedCall | None] = {}
+        self._waiting: dict[Deferred[None], Timer] = {}
 
     def wake(self, *_: object) -> None:
         """End all waits. Arguments are ignored, so that this can be any listener."""
-        for waiting, timer in self._waiting.items():
-            if timer is None:
-                self._waiting[waiting] = self._reactor.callLater(0, self._end, waiting)
-            elif timer.getTime() > self._reactor.seconds():
-                timer.reset(0)
+        for timer in self._waiting.values():
+            timer.set_within(0)
 
     def wait(self, timeout: float = inf) -> "Deferred[None]":
         """Wait for the next `wake`, or for `timeout` seconds."""
         waiting: Deferred[None] = Deferred(self._forget)
-        later = self._reactor.callLater
-        timer = later(max(0.0, timeout), self._end, waiting) if timeout < inf else None
+        timer = Timer(self._reactor, partial(self._end, waiting))
+        timer.set(timeout)
         self._waiting[waiting] = timer
         return waiting
 
@@ -51,6 +50,4 @@ class Wakeup:
         waiting.callback(None)
 
     def _forget(self, waiting: "Deferred[None]") -> None:
-        timer = self._waiting.pop(waiting)
-        if timer is not None:
-            timer.cancel()
+        self._waiting.pop(waiting).cancel()

@@ -84,15 +84,14 @@ def make_plan(
     `code_dirs` are the directories of serfd's code and plugins, which root runs with `serfctl`.
     """
     plan = Plan()
-    shared = (*_SHARED, machine.resolved(config_dir))
+    config_dir = machine.resolved(config_dir)
     for need, reasons in needed.items():
-        granted: list[Permission] = [] if isinstance(need, Unknown) else [need]
         if isinstance(need, Unknown):
             granted = _for_program(need.name, machine)
             if not granted:
                 plan.unknown[need.name] = list(dict.fromkeys(reasons))
         elif isinstance(need, Path):
-            granted, owned = _for_path(need, machine, shared)
+            granted, owned = _for_path(need, machine, (*_SHARED, config_dir))
             plan.owned += [path for path in owned if path not in plan.owned]
         elif isinstance(need, Engine):
             granted = _for_engine(need, machine)
@@ -102,16 +101,16 @@ def make_plan(
             granted = [UnitVerb(need.verb, (machine.main_name(need.name[0]),))]
         elif need == Group(machine.user):
             granted = []
+        else:
+            granted = [need]
         for permission in granted:
             plan.granted[permission] = list(
                 dict.fromkeys([*plan.granted.get(permission, ()), *reasons])
             )
     run_by_root = (*_RUN_BY_ROOT, *code_dirs)
-    # `shared[-1]` is the real path of `config_dir`.
-    why_root = (
-        _why_root(permission, machine, run_by_root, shared[-1]) for permission in plan.granted
-    )
-    plan.as_root = list(filter(None, why_root))
+    for permission in plan.granted:
+        if why := _why_root(permission, machine, run_by_root, config_dir):
+            plan.as_root.append(why)
     if any(isinstance(permission, UnitVerb) for permission in plan.granted):
         plan.unread_rules = _why_rules_are_unread(machine)
     return plan
@@ -155,17 +154,17 @@ def _for_path(
     account = machine.account()
     # Only what belongs to root, or to serfd's user already, is given to that user.
     takeable = (0, account.pw_uid) if account else (0,)
-    foreign = []
+    taken: list[Path] = []
+    obstacles = []
     for owned in to_own:
         status = machine.status(owned.path)
         if status and status.st_uid not in takeable:
-            foreign.append(owned)
-    obstacles = [
-        Obstacle(f"{owned.path} stays with its owner: see that {machine.user} may write to it")
-        for owned in foreign
-    ]
+            advice = f"{owned.path} stays with its owner: see that {machine.user} may write to it"
+            obstacles.append(Obstacle(advice))
+        else:
+            taken.append(owned)
     # The unit need only allow the first path: it is the file's directory if there are two.
-    return [to_own[0], *obstacles], [owned for owned in to_own if owned not in foreign]
+    return [to_own[0], *obstacles], taken
 
 
 def _for_program(program: str, machine: Machine) -> list[Permission]:
