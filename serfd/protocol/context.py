@@ -1,13 +1,15 @@
 """`Context`: all that a component of the protocol may use of the world outside it."""
 
 import logging
+from collections.abc import Callable
+from functools import partial
 from random import Random
 
 from serfd.base.bounded import Sizes
 from serfd.base.limits import LimitedLog, event_lines
 from serfd.base.metrics import Metrics
-from serfd.protocol.effects import Effect, NonceSource
-from serfd.protocol.timers import Time, TimedCalls
+from serfd.protocol.effects import Effect, NonceSource, Notify
+from serfd.protocol.timers import Args, Time, TimedCalls
 
 
 class Log:
@@ -65,6 +67,15 @@ class Context:
         self.effects: list[Effect] = []
         """What the node wants done, in order. Components append; `Node` takes them out."""
         self.sizes = Sizes()
+
+    def call_later(self, seconds: float, method: Callable[[*Args], None], *args: *Args) -> None:
+        """Make this call after so many seconds. If the call is set already, move it."""
+        self.timers.set((method, args), self.time.now + seconds)
+
+    def notify(self, listener: Callable[[*Args], None] | None, *args: *Args) -> None:
+        """Have the driver call a function of the node's owner, unless the owner has set none."""
+        if listener is not None:
+            self.effects.append(Notify(partial(listener, *args)))
 
     def for_layer(self, log: logging.Logger) -> "Context":
         """Return the context for another layer of the same node."""

@@ -16,7 +16,7 @@ from msgspec import Meta, MsgspecError, Struct, msgpack, structs
 from serfd.base.limits import Bucket
 from serfd.config.settings import GossipConfig
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Address, Notify
+from serfd.protocol.effects import Address
 from serfd.protocol.gossip.acks import ROUND_TRIP_MAX, AwaitedAcks
 from serfd.protocol.gossip.exchange import StreamTest
 from serfd.protocol.gossip.exchanges import Exchanges
@@ -164,11 +164,11 @@ class Examiner:
         return msgpack.encode(facts, enc_hook=float)
 
     def _acked(self, listener: Listener, _: Ack) -> None:
-        self._context.effects.append(Notify(partial(listener, Heard.PACKET)))
+        self._context.notify(listener, Heard.PACKET)
 
     def _heard_on_stream(self, seq: int, what: Heard | Facts | str) -> None:
         if seq in self._awaited:
-            self._context.effects.append(Notify(partial(self._awaited[seq], what)))
+            self._context.notify(self._awaited[seq], what)
 
     def _call_back(self, ping: Ping) -> bool:
         """Call the asker back if it is a member and the rate allows it; return whether it did."""

@@ -5,14 +5,13 @@ in its ack. A member without that plugin sends an empty answer. Serf ignores the
 ordinary ack, which tells it from a member that is cut off.
 """
 
-from functools import partial
 from typing import NamedTuple
 
 from msgspec import MsgspecError, msgpack
 
 from serfd.base.errors import WireError
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Address, Notify
+from serfd.protocol.effects import Address
 from serfd.protocol.gossip.acks import AwaitedAcks
 from serfd.protocol.gossip.member_table import MemberTable
 from serfd.protocol.gossip.pacing import Pacing
@@ -134,7 +133,7 @@ class Questions:
     def _deliver(self, topic: bytes, question: Question) -> None:
         """Pass a question to its plugin, or send the empty answer if this node lacks that."""
         if (questioner := self._questioners.get(topic)) is not None:
-            self._context.effects.append(Notify(partial(questioner.asked, question)))
+            self._context.notify(questioner.asked, question)
         # A plugin's topic is its name, alone or followed by a space and more.
         elif not any((topic + b" ").startswith(name + b" ") for name in self._starting_plugins):
             self.answer(question, b"")
@@ -147,8 +146,7 @@ class Questions:
         answer = _content(ack.payload) if ack.payload.startswith(_VERSION[:1]) else None
         if answered is None and topic in self._questioners:
             answered = self._questioners[topic].answered
-        if answered is not None:
-            self._context.effects.append(Notify(partial(answered, question, answer)))
+        self._context.notify(answered, question, answer)
 
 
 def _content(field: bytes) -> bytes:

@@ -324,8 +324,7 @@ class Conflicts:
         if len(rumour.addr) not in ADDRESS_SIZES or len(self._namesake_pings):
             return
         seq = self._namesake_pings.open(rumour)
-        overdue_at = self._context.time.now + self._config.probe_timeout
-        self._context.timers.call_at(overdue_at, self._namesake_overdue, seq)
+        self._context.call_later(self._config.probe_timeout, self._namesake_overdue, seq)
         self._prober.ping(seq, rumour.node, socket_address(rumour.addr, rumour.port))
 
     def _namesake_overdue(self, seq: int) -> None:
@@ -342,7 +341,7 @@ class Conflicts:
             return
         self._unanswered_namesake_pings += 1
         self._prober.ping(self._lone_namesake_seq, self._table.local.name, address)
-        self._context.timers.call_at(self._context.time.now + NAMESAKE_INTERVAL, self._namesake_due)
+        self._context.call_later(NAMESAKE_INTERVAL, self._namesake_due)
 
     def _namesake_acked(self, rumour: Alive, ack: Ack) -> None:
         self._namesake_pings.close(ack.seq)
@@ -354,9 +353,7 @@ class Conflicts:
         if not self._table.anyone_else and address != self._table.local.address:
             self._lone_namesake_seq = self._lone_namesake_pings.open(address)
             self._unanswered_namesake_pings = 0
-            self._context.timers.call_at(
-                self._context.time.now + NAMESAKE_INTERVAL, self._namesake_due
-            )
+            self._context.call_later(NAMESAKE_INTERVAL, self._namesake_due)
 
     def _lone_namesake_acked(self, address: Address, ack: Ack) -> None:
         self._unanswered_namesake_pings = 0

@@ -155,9 +155,7 @@ class Disputes:
         if not len(self._pings):
             timers.cancel_call(self._round_due)
         elif not timers.is_set(self._round_due):
-            timers.call_at(
-                self._context.time.now + self._lag.stretch(self._round_seconds), self._round_due
-            )
+            self._context.call_later(self._lag.stretch(self._round_seconds), self._round_due)
 
     def _ping(self, dispute: Dispute) -> None:
         peer = dispute.peer

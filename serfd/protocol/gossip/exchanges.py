@@ -120,7 +120,7 @@ class Exchanges:
         self._context.metrics.count("memberlist.tcp.accept")
         reader = StreamReader(self._envelope, accepting=True)
         self._streams[stream] = Exchange(stream, peer, reader, Inbound(), now)
-        self._context.timers.call_at(now + self._config.tcp_timeout, self._timed_out, stream)
+        self._context.call_later(self._config.tcp_timeout, self._timed_out, stream)
         return stream
 
     def received(self, stream: StreamId, data: bytes) -> None:
@@ -262,9 +262,7 @@ class Exchanges:
             if exchange.stream not in self._streams:
                 return
         if exchange.reader.pending:
-            self._context.timers.call_at(
-                self._context.time.now + SLICE_GAP, self._read_next_slice, exchange.stream
-            )
+            self._context.call_later(SLICE_GAP, self._read_next_slice, exchange.stream)
         elif exchange.end_reason is not None:
             self._ended_early(exchange)
 

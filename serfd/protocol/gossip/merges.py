@@ -10,7 +10,6 @@ from typing import Protocol
 from serfd.base.limits import HostShares
 from serfd.config.settings import GossipConfig
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Notify
 from serfd.protocol.gossip.contact import Contact
 from serfd.protocol.gossip.delegate import Delegate
 from serfd.protocol.gossip.disputes import Dispute
@@ -229,13 +228,13 @@ class Merges:
         self._shares.give_back(merge.peer.host)
         self._held_bytes.change(merge.peer.host, -merge.held)
         if self._waiting:
-            self._context.timers.call_at(self._context.time.now + SLICE_GAP, self._merge_next)
+            self._context.call_later(SLICE_GAP, self._merge_next)
         if self._merge_slice(merge):
             # Behind the others, so that a long one does not hold them up.
             self._waiting.append(merge)
             self._shares.take(merge.peer.host)
             self._held_bytes.change(merge.peer.host, merge.held)
-            self._context.timers.call_at(self._context.time.now + SLICE_GAP, self._merge_next)
+            self._context.call_later(SLICE_GAP, self._merge_next)
             return
         self._outbox.schedule()
         self._disputed.append(merge)
@@ -260,8 +259,7 @@ class Merges:
         """Act on a complete merge: note it, ask for another state if needed, continue a join."""
         if self._is_from_another_node(merge):
             self._contact.state_merged(asked=merge.asked)
-        if self.notify_merged is not None:
-            self._context.effects.append(Notify(self.notify_merged))
+        self._context.notify(self.notify_merged)
         # The newcomer, on either side, has missed the gossip about open name conflicts.
         if merge.with_join:
             self._rumours.conflicts.gossip_open_conflicts()

@@ -197,9 +197,7 @@ class Outbox:
         If no other member is there, it is over immediately.
         """
         wait = self._broadcast_timeout if self._table.anyone_else else 0.0
-        self._context.timers.call_at(
-            self._context.time.now + wait, self._broadcast_timed_out, handle
-        )
+        self._context.call_later(wait, self._broadcast_timed_out, handle)
 
     def waive(self, handle: Hashable) -> None:
         """Report an awaited handle as over, because its broadcast is not needed."""

@@ -106,16 +106,14 @@ class Prober:
 
     def start(self) -> None:
         self.change_health(0)
-        self._context.timers.call_at(
-            self._context.time.now + self._config.probe_interval, self._probe_due
-        )
+        self._context.call_later(self._config.probe_interval, self._probe_due)
 
     # Probing.
 
     def probe_next(self) -> None:
         """Probe the next member, unless a probe is still running."""
         now = self._context.time.now
-        self._context.timers.call_at(now + self._config.probe_interval, self._probe_due)
+        self._context.call_later(self._config.probe_interval, self._probe_due)
         if self._probe is not None:
             # However many intervals pass during a probe, one new probe follows when it ends.
             self._is_next_due = True
@@ -136,7 +134,7 @@ class Prober:
             self.ping_suspect(probe.seq, peer)
         else:
             self.ping(probe.seq, peer.name, peer.address, with_gossip=True)
-        self._context.timers.call_at(now + timeout, self._ask_others, probe.seq)
+        self._context.call_later(timeout, self._ask_others, probe.seq)
 
     def unsent(self, to: Address) -> None:
         """A packet could not be sent there: do not wait for the ack of a ping that never left."""
@@ -229,7 +227,7 @@ class Prober:
             self.change_health(health_change)
         if self._is_next_due:
             self._is_next_due = False
-            self._context.timers.call_at(self._context.time.now, self._probe_due)
+            self._context.call_later(0.0, self._probe_due)
 
     # Answers to this node's pings.
 

@@ -470,8 +470,7 @@ class Rumours:
         ):
             # A suspicion without a timer has run out, and `Conflicts` has held back the verdict.
             # The holder has answered since, so it gets new time to refute.
-            again = self._context.time.now + self.suspicion_timeout_min()
-            self._context.timers.call_at(again, self._suspicion_due, held.name)
+            self._context.call_later(self.suspicion_timeout_min(), self._suspicion_due, held.name)
 
     def name_contested(self, rumour: Alive) -> None:
         self._delegate.name_contested(rumour)

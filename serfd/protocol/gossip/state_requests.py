@@ -59,8 +59,7 @@ class StateRequests:
         """Start exchanging state at the regular interval."""
         interval = self._config.push_pull_interval
         if interval > 0:
-            due = self._context.time.now + interval * (1 + self._context.rng.random())
-            self._context.timers.call_at(due, self._due)
+            self._context.call_later(interval * (1 + self._context.rng.random()), self._due)
 
     def ask(self, address: Address, name: str | None = None) -> None:
         """Exchange state now with the member at this address."""
@@ -89,7 +88,7 @@ class StateRequests:
         now = self._context.time.now
         interval = self._config.push_pull_interval
         if interval > 0:
-            self._context.timers.call_at(now + interval * self._interval_scale, self._due)
+            self._context.call_later(interval * self._interval_scale, self._due)
         # With that many extra draws, one is no recent partner, and `min` picks it.
         spare = PARTNERS_KEPT if self.wants_new_partner else 0
         self.wants_new_partner = False

@@ -7,12 +7,10 @@ each member was declared failed, and messages with parts that this release lacks
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 
 from serfd.base.bounded import BoundedMap
 from serfd.base.limits import Bucket
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Notify
 from serfd.protocol.formats import NAMED_MAX
 
 STALL_MIN = 1.0
@@ -153,4 +151,4 @@ class Symptoms:
 
     def _note(self, kind: str, text: str) -> None:
         if self._listener is not None and self._listener_calls.take(self._context.time.now):
-            self._context.effects.append(Notify(partial(self._listener, kind, text)))
+            self._context.notify(self._listener, kind, text)

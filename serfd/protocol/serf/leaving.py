@@ -72,9 +72,7 @@ class Leaving:
             # could overtake it. In a larger cluster, the intent needs more rounds. In a small one,
             # this node itself sends it to each member before `step_over` lets the farewell follow.
             rounds = max(1.0, math.log10(len(self._members)))
-            self._context.timers.call_at(
-                self._context.time.now + rounds * self._gossip_interval, self._send_farewell
-            )
+            self._context.call_later(rounds * self._gossip_interval, self._send_farewell)
         self._membership.send_leave_intent(
             self._own_name, prune=False, handle=LeaveStep.INTENT, is_sent=has_others
         )
@@ -88,7 +86,7 @@ class Leaving:
                 self._send_farewell()
         else:
             delay = LEAVE_PROPAGATE_DELAY if self._memberlist.table.anyone_else else 0.0
-            self._context.timers.call_at(self._context.time.now + delay, self._done)
+            self._context.call_later(delay, self._done)
 
     def _send_farewell(self) -> None:
         if self.stage is Stage.LEAVING and not self._memberlist.table.leaving:

@@ -207,8 +207,7 @@ class Membership:
         """Forget a member; one that still seems alive may refute first (spec/serf 6.4)."""
         # The intent has made a living member LEAVING. One that had failed or left goes at once.
         if record.status is Status.LEAVING:
-            due = self._context.time.now + self._prune_wait
-            self._context.timers.call_at(due, self._prune_due, record.peer.name, ltime)
+            self._context.call_later(self._prune_wait, self._prune_due, record.peer.name, ltime)
         else:
             self._erase_pruned(record)
 

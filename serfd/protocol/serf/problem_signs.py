@@ -8,7 +8,6 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Notify
 from serfd.protocol.serf.members import SIGNS_TAG, MemberRecord, Members
 from serfd.protocol.wire.serf_messages import decode_tags
 
@@ -70,5 +69,4 @@ class ProblemSigns:
             self.problems[member] = signs.problems
         if signs.listeners:
             self.listeners[member] = signs.listeners
-        if self.on_change is not None:
-            self._context.effects.append(Notify(self.on_change))
+        self._context.notify(self.on_change)

@@ -152,10 +152,8 @@ class QuerySender:
         )
         self._askers[message.ltime] = asker
         self._messages[message.ltime] = message
-        self._context.timers.call_at(
-            self._context.time.now + max(0.0, timeout), self.over, message.ltime
-        )
-        self._ask_again_in(_ask_again_pause(timeout), message.ltime)
+        self._context.call_later(max(0.0, timeout), self.over, message.ltime)
+        self._context.call_later(_ask_again_pause(timeout), self._ask_again, message.ltime)
         # Deliver the query to this node too. That also advances the Lamport clock.
         self._receiver.heard(message)
         if memberlist.table.anyone_else:
@@ -213,9 +211,11 @@ class QuerySender:
         asked.asked_again += 1
         pause = _ask_again_pause(message.timeout_ns / 1e9)
         if asked.asked_again < ASKED_AGAIN_MAX:
-            self._ask_again_in(pause, ltime)
+            self._context.call_later(pause, self._ask_again, ltime)
         elif asked.asked_again < ASKED_AGAIN_LOSSY_MAX and self._memberlist.is_lossy:
-            self._ask_again_in(self._memberlist.lag.stretch(pause / 2), ltime)
+            self._context.call_later(
+                self._memberlist.lag.stretch(pause / 2), self._ask_again, ltime
+            )
 
     def over(self, ltime: int) -> None:
         """End a query of this node: all members have answered, or its deadline has passed."""
@@ -236,9 +236,6 @@ class QuerySender:
             asked.forget(name)
             if asked.is_answered:
                 self.over(ltime)
-
-    def _ask_again_in(self, seconds: float, ltime: int) -> None:
-        self._context.timers.call_at(self._context.time.now + seconds, self._ask_again, ltime)
 
     def _close(self, ltime: int) -> OpenQuery:
         self._context.timers.cancel_call(self.over, ltime)

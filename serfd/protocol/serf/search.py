@@ -64,7 +64,7 @@ class Search:
         )
         """How often each was joined in vain, and when it may be joined again."""
         self._is_stopped = False
-        context.timers.call_at(context.time.now + self._interval, self._reconnect_due)
+        context.call_later(self._interval, self._reconnect_due)
 
     # Who is looked for.
 
@@ -128,7 +128,7 @@ class Search:
 
         Now and then try a lost member instead.
         """
-        self._context.timers.call_at(self._context.time.now + self._interval, self._reconnect_due)
+        self._context.call_later(self._interval, self._reconnect_due)
         rng = self._context.rng
         failed = self._members.failed
         # The chances below give a lost member one try in `LOST_INTERVAL`, and each failed member
@@ -167,9 +167,12 @@ class Search:
         self._plan_pings()
 
     def _plan_pings(self) -> None:
-        timers = self._context.timers
-        if self.sought and not timers.is_set(self._pings_due) and not self._is_stopped:
-            timers.call_at(self._context.time.now + self._ping_interval, self._pings_due)
+        if (
+            self.sought
+            and not self._is_stopped
+            and not self._context.timers.is_set(self._pings_due)
+        ):
+            self._context.call_later(self._ping_interval, self._pings_due)
 
     def _acked(self, name: str) -> bool:
         """Begin to join a member that has answered its ping; return False if no join is due.

@@ -12,7 +12,7 @@ from serfd.base.text import shown
 from serfd.config.settings import Config
 from serfd.events import MemberEventKind, Status
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Address, Command, Finish, Notify
+from serfd.protocol.effects import Address, Command, Finish
 from serfd.protocol.gossip.delegate import Listing
 from serfd.protocol.gossip.join import JoinRun
 from serfd.protocol.gossip.outbox import OutboxTopic
@@ -282,8 +282,7 @@ class SerfLayer:
         if not self.search.rejoin_next():
             self.event_receiver.rejoin_over()
             self.trust_rule.log_change()
-            if self.notify_rejoin_failed is not None:
-                self._context.effects.append(Notify(self.notify_rejoin_failed))
+            self._context.notify(self.notify_rejoin_failed)
 
     @property
     def is_joining(self) -> bool:
@@ -493,7 +492,7 @@ class SerfLayer:
         self.search.restarted(places)
         self._known_hosts.remember(address.host for _, address in places)
         if places:
-            self._context.timers.call_at(self._context.time.now, self.rejoin_next)
+            self._context.call_later(0.0, self.rejoin_next)
 
     def _handle(self, message: SerfMessage, source: Address) -> OutboxTopic | None:
         """Handle a message. If it is new and must be passed on, return its topic."""

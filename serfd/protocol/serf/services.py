@@ -244,7 +244,7 @@ class Services:
         for name in names:
             self._to_review[name] = None
         if not self._context.timers.is_set(self._review):
-            self._context.timers.call_at(self._context.time.now, self._review)
+            self._context.call_later(0.0, self._review)
 
     def _waits_overdue(self) -> None:
         """Warn of each member whose definitions are overdue, and schedule its `_review`."""
@@ -280,7 +280,7 @@ class Services:
             if record.services != before.services:
                 self._membership.services_arrived(record, before)
         if self._to_review:
-            self._context.timers.call_at(self._context.time.now + SLICE_GAP, self._review)
+            self._context.call_later(SLICE_GAP, self._review)
 
     def _begin_wait(self, name: str) -> None:
         """Wait for a member's definitions; `_waits_overdue` allows more time on a slow link."""

@@ -159,7 +159,7 @@ class TrustRule:
                     "Isolated: no other member is alive; looking for %d",
                     self._search.sought,
                 )
-                self._context.timers.call_at(self._context.time.now + LOG_INTERVAL, self.log_change)
+                self._context.call_later(LOG_INTERVAL, self.log_change)
             return
         if self._isolated_since is not None:
             self._context.log.info(

@@ -7,7 +7,6 @@ paces the events of the node's owner.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 from typing import NamedTuple
 
 from serfd.base.errors import CommandError, WireError
@@ -15,7 +14,7 @@ from serfd.base.limits import Bucket
 from serfd.base.text import shown
 from serfd.events import UserEvent
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Address, Command, Emit, Finish, Notify
+from serfd.protocol.effects import Address, Command, Emit, Finish
 from serfd.protocol.gossip.member_table import MemberTable
 from serfd.protocol.gossip.memberlist import Memberlist
 from serfd.protocol.gossip.outbox import Outbox
@@ -184,8 +183,8 @@ class EventReceiver:
             and _size_of(event) <= EVENT_SIZE_MAX
             and (not event.envelope or self.doorman.admits(event, event_digest(event)))
         ]
-        if events and self.notify_missed is not None:
-            self._context.effects.append(Notify(partial(self.notify_missed, events)))
+        if events:
+            self._context.notify(self.notify_missed, events)
 
     def pass_over(self, message: UserEventMessage) -> None:
         """Report a gossiped event as missed, unless it is handled, and do not emit it."""
@@ -215,7 +214,7 @@ class EventReceiver:
         if lacking and len(self._unfound) < DIGESTS_MAX:
             self._unfound |= lacking
             self._memberlist.state_requests.ask_any_soon(with_another=True)
-            self._context.timers.call_at(self._context.time.now + SEARCH_TIME, self._search_over)
+            self._context.call_later(SEARCH_TIME, self._search_over)
 
     def _search_over(self) -> None:
         self._report_lost(len(self._unfound))
@@ -226,8 +225,7 @@ class EventReceiver:
             return
         line = "Missed at least %d user events that no member keeps any more"
         self._context.log.warn_limited("lost events", line, count)
-        if self.notify_lost is not None:
-            self._context.effects.append(Notify(partial(self.notify_lost, count)))
+        self._context.notify(self.notify_lost, count)
 
     def heard(self, event: UserEvent, *, link: bytes = b"", is_fetched: bool = False) -> bool:
         """A user event arrived, perhaps with a `link` to the one before. Return whether it is new.
@@ -259,7 +257,7 @@ class EventReceiver:
         is_new = self.heard(event, link=message.previous)
         notify = self.notify_from_failed
         if is_new and notify is not None and members.is_failed_at(source):
-            self._context.effects.append(Notify(partial(notify, event)))
+            self._context.notify(notify, event)
         return is_new
 
     def fetched(self, event: UserEvent) -> bool:
@@ -267,8 +265,8 @@ class EventReceiver:
         is_new = self.heard(event, is_fetched=True)
         if is_new and self.is_behind:
             self.made_up.append(event)
-        if is_new and self.notify_fetched is not None:
-            self._context.effects.append(Notify(partial(self.notify_fetched, event)))
+        if is_new:
+            self._context.notify(self.notify_fetched, event)
         return is_new
 
     def catch_up(self) -> None:
@@ -281,7 +279,7 @@ class EventReceiver:
         """No former member is left to try."""
         if self.is_behind and self._memberlist.table.anyone_else:
             # Gossip has brought members, whose state this node is about to ask for.
-            self._context.timers.call_at(self._context.time.now + STATE_WAIT, self.catch_up)
+            self._context.call_later(STATE_WAIT, self.catch_up)
         else:
             self.catch_up()
 
@@ -321,7 +319,7 @@ class EventReceiver:
         # event that is held now. Those gaps are given up together.
         if not self._members_asked:
             self._asked_up_to = self._order.newest
-        self._context.timers.call_at(self._context.time.now + ASKED_WAIT, self._missing_overdue)
+        self._context.call_later(ASKED_WAIT, self._missing_overdue)
         if self._ask_rate.take(self._context.time.now):
             self._members_asked += 1
             # In a burst, the other members forget the event within a second.
@@ -380,9 +378,7 @@ class EventReceiver:
             pass  # Members were asked for it together with the one before.
         else:
             self._members_asked = 0
-            self._context.timers.call_at(
-                self._context.time.now + MISSING_WAIT, self._missing_overdue
-            )
+            self._context.call_later(MISSING_WAIT, self._missing_overdue)
 
     def _deliver(self, events: list[UserEvent]) -> None:
         """Emit events, or hold them back in order to coalesce them."""
@@ -399,8 +395,7 @@ class EventReceiver:
                 due = self._coalescer.window.due
                 assert due is not None
                 self._context.timers.call_at(due, self._emit_coalesced)
-                if self.notify_held is not None:
-                    self._context.effects.append(Notify(partial(self.notify_held, event)))
+                self._context.notify(self.notify_held, event)
             else:
                 # A state does not say whether its events may coalesce, so none does. The deploy
                 # that arrives in one must still not overtake an earlier deploy.
@@ -517,6 +512,5 @@ class EventSender:
             if self._table.anyone_else:
                 self._outbox.add_event(encoded)
                 queued += 1
-            if sent is not None:
-                self._context.effects.append(Notify(partial(sent, ltime)))
+            self._context.notify(sent, ltime)
             self._context.effects.append(Finish(command, None))

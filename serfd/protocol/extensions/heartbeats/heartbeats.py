@@ -109,7 +109,7 @@ class Heartbeats:
         """Have this node declared failed within that many seconds of silence."""
         self.fail_after = fail_after
         self._logged_fallback = self.fallback
-        self._context.timers.call_at(self._context.time.now, self._due)
+        self._context.call_later(0.0, self._due)
 
     def stop(self) -> None:
         """This process ends on purpose, so its silence will not be a failure."""
@@ -142,7 +142,7 @@ class Heartbeats:
 
     def _due(self) -> None:
         """Send the heartbeats, and replace watchers and reserves that are gone."""
-        self._context.timers.call_at(self._context.time.now + INTERVAL * self.fail_after, self._due)
+        self._context.call_later(INTERVAL * self.fail_after, self._due)
         self._beats += 1
         if self._table.version != self._table_version:
             self._follow_members()

@@ -144,7 +144,7 @@ class Watcher:
         if pause > STALL * monitor.fail_after:
             # `monitor.timer_due` stays, so that the pause counts as a stall and ends the evidence.
             monitor.pings_until += pause
-            self._context.timers.call_at(now + pause, self._due, monitor.peer.name)
+            self._context.call_later(pause, self._due, monitor.peer.name)
             return
         monitor.evidence = evidence = monitor.current_evidence(now) or Evidence(now)
         if monitor.ping_seq is None:

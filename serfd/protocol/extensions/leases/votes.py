@@ -1,13 +1,12 @@
 """`Votes`: carries ballots and votes between this node and other members."""
 
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 
 from msgspec import Struct
 
 from serfd.base.bounded import BoundedMap
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Address, Notify
+from serfd.protocol.effects import Address
 from serfd.protocol.extensions.leases.voter import KEYS_MAX, Memory, TableFullError, Voter
 from serfd.protocol.gossip.acks import ROUND_TRIP_MAX, AwaitedAcks
 from serfd.protocol.gossip.dropped_input import DroppedInput
@@ -116,7 +115,7 @@ class Votes:
             if peer is self._table.local:
                 self._listen(ballot, voted)
                 if vote := self._vote(peer, ballot):
-                    self._context.effects.append(Notify(partial(voted, vote)))
+                    self._context.notify(voted, vote)
             elif peer is not None:
                 encoded = encoded or encode_ballot(ballot)
                 self._add(peer, _OpenBallot(ballot, voted), encoded)
@@ -173,8 +172,7 @@ class Votes:
 
     def _tell_own_leases(self, news: Iterable[Vote]) -> None:
         for vote in news:
-            if (voted := self._news_listeners.get(vote.ballot.key)) is not None:
-                self._context.effects.append(Notify(partial(voted, vote)))
+            self._context.notify(self._news_listeners.get(vote.ballot.key), vote)
 
     def _votes_for_one_ack(self, member: Peer, ballots: Sequence[Ballot]) -> list[bytes]:
         """Return the encoded votes on the first ballots: as many as fit, and at least one."""
@@ -205,7 +203,7 @@ class Votes:
         if name not in self._bundle_readers or len(bundle.open_ballots) == BUNDLE_MAX:
             self._send(name)
         elif not self._context.timers.is_set(self.send_bundles):
-            self._context.timers.call_at(self._context.time.now, self.send_bundles)
+            self._context.call_later(0.0, self.send_bundles)
 
     def _send(self, name: str) -> None:
         bundle = self._unsent.pop(name)
@@ -240,4 +238,4 @@ class Votes:
         vote = decode_vote(voter, open_ballot.ballot, payload)
         if is_later_vote(payload):
             self._symptoms.sent_unknown(voter, ["the end of a vote is ignored"])
-        self._context.effects.append(Notify(partial(open_ballot.voted, vote)))
+        self._context.notify(open_ballot.voted, vote)
