@@ -7,13 +7,12 @@ in one go. Commands share a session; each stream has its own.
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 from weakref import finalize
 
 from . import commands, streams, values
 from .blocking_driver import BlockingDriver, run
 from .commands import Request, method
-from .connection import Connection
 from .dial import RPC_ADDR
 from .roster import Roster
 from .sessions import Session, documented
@@ -44,7 +43,7 @@ def connect(
         WrongToken: the agent has another rpc_auth.
     """
     client = Client(address, auth, tls, timeout)
-    client.reconnect()
+    run(client._session.link())
     return client
 
 
@@ -64,15 +63,6 @@ class _BlockingSession(Session):
     def hang_up(self) -> None:
         """End the stream, then close the connection. The agent gets a second to answer."""
         run(self.shut_down())
-
-    def raw_connection(self) -> Connection:
-        """Connect, and return the connection with the methods that serfctl uses."""
-        link = run(self.link())
-        assert self.driver.socket is not None
-        opened = self.driver.socket, link.protocol
-        return Connection(
-            self._address, timeout=self._connect_time_max, silence_max=self._timeout, opened=opened
-        )
 
     def answers(self, request: Request[None, None]) -> Iterator[values.Answer]:
         """Start a query now; return an iterator over its answers, whose end disconnects."""
@@ -107,10 +97,10 @@ class Client:
     def __init__(
         self, address: str, auth: str, tls: TlsFiles | None, timeout: float | None
     ) -> None:
-        self._address = address
-        self._auth = auth
-        self._tls = tls
-        self._timeout = timeout
+        def new_session() -> _BlockingSession:
+            return _BlockingSession(BlockingDriver(), address, auth, tls, timeout)
+
+        self._new_session = new_session
         self._session = self._new_session()
         # A driver and its link refer to each other, so only the garbage collector would close them.
         finalize(self, self._session.driver.disconnect).atexit = False
@@ -126,15 +116,6 @@ class Client:
     def close(self) -> None:
         """Close the connection. Streams have their own; the next command opens a new one."""
         self._session.driver.disconnect()
-
-    def reconnect(self) -> Connection:
-        """Replace the connection by a new one. Raises CannotConnect."""
-        self.close()
-        return self._session.raw_connection()
-
-    def dial(self) -> Connection:
-        """Return a new connection that this client does not use. Raises CannotConnect."""
-        return self._new_session().raw_connection()
 
     def ask(self, request: Request[Any, Result]) -> Result:
         """Send a request of `serfd.client.commands`; return its result."""
@@ -176,10 +157,7 @@ class Client:
 
         Raises: QueryClosed, AlreadyAnswered, TooLong.
         """
-        if isinstance(query.connection, Connection):  # the program has read it from `dial`
-            query.connection.respond(query.number, payload)
-        else:
-            run(self._session.answer(query, payload))
+        run(self._session.answer(query, payload))
 
     def stream(self, types: str = "*") -> Events:
         """Return the events from now on: `member-join,user:deploy,query` (spec/rpc 6)."""
@@ -207,13 +185,31 @@ class Client:
         """
         return View(self, Roster(tags=tags, status=status, name=name))
 
-    def _new_session(self) -> _BlockingSession:
-        return _BlockingSession(
-            BlockingDriver(), self._address, self._auth, self._tls, self._timeout
-        )
+
+class _OwnConnection:
+    """What has a connection of its own, which ends when the program closes or drops it."""
+
+    def __init__(self, client: Client) -> None:
+        self._session = client._new_session()
+
+    def __enter__(self) -> Self:
+        """Return itself; the end of the `with` block closes it."""
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Close."""
+        self.close()
+
+    def __del__(self) -> None:
+        """Close: this is how a stream learns of a `break`."""
+        self.close()
+
+    def close(self) -> None:
+        """End the stream of events, and close the connection."""
+        self._session.hang_up()
 
 
-class Events:
+class Events(_OwnConnection):
     """An iterator over events, on a connection of its own. It ends when the loop does, or `close`.
 
     When the agent is away, it reconnects and yields `Reconnected`. It reads only while the program
@@ -223,21 +219,9 @@ class Events:
 
     def __init__(self, client: Client, types: str) -> None:
         """Open the stream. Raises InvalidFilter, CannotConnect."""
-        self._session = client._new_session()
+        super().__init__(client)
         self._events = streams.Events(self._session, commands.stream(types), streams.RECORDS_MAX)
         self._session.begin(self._events.__aenter__())
-
-    def __enter__(self) -> Events:
-        """Return the stream; the end of the `with` block closes it."""
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        """Close."""
-        self.close()
-
-    def __del__(self) -> None:
-        """Close: this is how the stream learns of a `break`."""
-        self.close()
 
     def __iter__(self) -> Iterator[values.Event]:
         """Return itself."""
@@ -252,30 +236,14 @@ class Events:
         except StopAsyncIteration:
             raise StopIteration from None
 
-    def close(self) -> None:
-        """End the stream."""
-        self._session.hang_up()
 
-
-class View:
+class View(_OwnConnection):
     """A list of members that follows the cluster, on a connection of its own."""
 
     def __init__(self, client: Client, roster: Roster) -> None:
-        self._session = client._new_session()
+        super().__init__(client)
         self._follower = Follower(self._session, roster)
         self._session.begin(self._follower.open())
-
-    def __enter__(self) -> View:
-        """Return the view; the end of the `with` block closes it."""
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        """Close."""
-        self.close()
-
-    def __del__(self) -> None:
-        """Close."""
-        self.close()
 
     @property
     def members(self) -> list[values.Member]:
@@ -286,7 +254,3 @@ class View:
         """Wait until the members or their services change."""
         if not self._session.is_closed:
             run(self._follower.next_change())
-
-    def close(self) -> None:
-        """End the view."""
-        self._session.hang_up()

@@ -80,8 +80,7 @@ class BlockingDriver:
 
     def catch_up(self) -> None:
         """Learn, without waiting, whether the agent has closed the idle connection."""
-        # The descriptor is -1 if the program has closed the result of `Client.reconnect`.
-        if self.socket is not None and (self._poll.poll(0) or self.socket.fileno() < 0):
+        if self.socket is not None and self._poll.poll(0):
             try:
                 self.read(0)
             except BlockingIOError:

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from typing import Any, TypeVar
 
     from .commands import Request
-    from .dial import Socket
     from .protocol import Message
     from .tls_files import TlsFiles
 
@@ -44,7 +43,6 @@ class Connection:
         waiting: Callable[[], None] | None = None,
         patience: float = 1.0,
         silence_max: float | None = None,
-        opened: tuple[Socket, Protocol] | None = None,
     ) -> None:
         """Connect. The handshake and the token are sent with the first command, in one write.
 
@@ -57,7 +55,6 @@ class Connection:
             silence_max: seconds that the agent may be silent while the client waits for a reply or
                 for the end of a query, in addition to the time that the command itself may take.
                 None: no limit.
-            opened: use this connection, which a session has opened, instead of connecting.
 
         Raises:
             CannotConnect: the address is invalid, nothing listens there, or TLS failed.
@@ -75,10 +72,8 @@ class Connection:
         self._keeps_waiting: Callable[[], bool] | None = None
         """Decides whether the limit begins anew when the awaited reply has not come within it."""
         self._early_records: deque[Message] = deque()
-        if opened is None:
-            protocol = Protocol(address, auth, hint=login_hint(address, tls))
-            opened = dial(address, timeout, tls), protocol
-        self._socket, self._protocol = opened
+        self._protocol = Protocol(address, auth, hint=login_hint(address, tls))
+        self._socket = dial(address, timeout, tls)
 
     def __enter__(self) -> Connection:
         """Return the connection; the end of the `with` block closes it."""
@@ -160,14 +155,6 @@ class Connection:
         self._early_records.clear()
         return records
 
-    def stream(self, command: str, body: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
-        """Open the connection's only stream; return an iterator over the bodies of its records.
-
-        Raises: as `start` and `records`.
-        """
-        seq = self.start(command, body)
-        return (record for found, record in self.records() if found == seq)
-
     def stop(self, seq: int) -> None:
         """End a stream or monitor."""
         self.call("stop", {"Stop": seq})
@@ -182,7 +169,6 @@ class Connection:
     tags = method(commands.tags, ask)
     plugins = method(commands.plugins, ask)
     services = method(commands.services, ask)
-    maintenance = method(commands.maintenance, ask)
     stats = method(commands.stats, ask)
     event = method(commands.event, ask)
     respond = method(commands.respond, ask)
@@ -219,11 +205,6 @@ class Connection:
                 if record.get("Type") == "done":
                     return
                 yield record
-
-    def monitor(self, level: str) -> Iterator[str]:
-        """Yield the agent's log from `level` up: the last 512 lines, then new ones."""
-        records = self.stream("monitor", {"LogLevel": level})
-        return (str(record.get("Log", "")) for record in records)
 
     # Steps.
 

@@ -104,9 +104,9 @@ class Link:
         """Why the connection has ended; None while it is open."""
         self.driver = driver
         self.protocol = RpcProtocol(address, auth, hint=login_hint(address, tls))
-        self._awaited_replies: dict[int, Message | None] = {}
-        """By the number of the request."""
         self._wakes: dict[int, Callable[[], None]] = {}
+        """By the number of each request whose reply is awaited."""
+        self._replies: dict[int, Message] = {}
         self._inboxes: dict[int, Inbox] = {}
         self._write: Callable[[bytes], None]
         self._close: Callable[[], None]
@@ -135,8 +135,8 @@ class Link:
                 if not message.is_reply:
                     if message.seq in self._inboxes:
                         self._inboxes[message.seq].put(message.body)
-                elif message.seq in self._awaited_replies:
-                    self._awaited_replies[message.seq] = message
+                elif message.seq in self._wakes:
+                    self._replies[message.seq] = message
                     self._wakes[message.seq]()
         except SerfError as error:
             self.drop(error)
@@ -229,13 +229,12 @@ class Link:
     async def _reply_to(self, seq: int) -> dict[str, Any]:
         """Send the pending output, and return the body of the reply to the request `seq`."""
         if self.failure is None:
-            self._awaited_replies[seq] = None
             woken, self._wakes[seq] = self.driver.waiter()
             try:
                 self._write(self.protocol.take_output())
                 await woken
             finally:
-                reply = self._awaited_replies.pop(seq)
+                reply = self._replies.pop(seq, None)
                 del self._wakes[seq]
             if reply is not None:
                 if reply.refusal is not None:

@@ -177,25 +177,6 @@ def test_streams_outlive_their_client_whose_next_command_connects_again() -> Non
     with_agent(use)
 
 
-def test_the_raw_connections_of_a_client_are_logged_in() -> None:
-    def use(serf: Client) -> None:
-        with serf.dial() as other:
-            assert other.members() == [member("n1")]
-            serf.respond(Query({"Name": "load", "ID": 1}, other))
-        with serf.reconnect() as own:
-            assert own.members() == [member("n1")]
-            serf.event("on the same connection")
-        serf.event("on a new one")
-
-    agent = with_agent(use, token="sekret")
-    assert [name for name, _ in agent.received] == [
-        "handshake", "auth",
-        "handshake", "auth", "members", "respond",
-        "handshake", "auth", "members", "event",
-        "handshake", "auth", "event",
-    ]  # fmt: skip
-
-
 def test_what_a_program_drops_is_disconnected_without_the_garbage_collector() -> None:
     def use(address: str) -> None:
         connect(address).members()

@@ -29,6 +29,16 @@ KEY = "T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s="
 OLD_KEY = "HvY8ubRZMgafUOWvrOadwOckVa1wN3QWAo46FVKbVN8="
 
 
+def records_of(client, command, body):
+    """Open a stream; return an iterator over the bodies of its records."""
+    seq = client.start(command, body)
+    return (record for found, record in client.records() if found == seq)
+
+
+def log_lines(client):
+    return (record["Log"] for record in records_of(client, "monitor", {"LogLevel": "info"}))
+
+
 def summaries(answers):
     """Return a line for each record of a query."""
     return [
@@ -198,7 +208,7 @@ def test_queries_of_a_stream_are_answered_on_its_connection():
     asked = {"Event": "query", "ID": 7, "LTime": 1, "Name": "load", "Payload": None}
     answers = HELLO + reply(2) + reply(2, "", asked) + reply(3) + reply(2, "", {**asked, "ID": 8})
     with RecordedAgent(answers) as agent, Connection(agent.address) as client:
-        queries = client.stream("stream", {"Type": "query"})
+        queries = records_of(client, "stream", {"Type": "query"})
         client.respond(next(queries)["ID"], b"0.5")
         assert next(queries)["ID"] == 8
     assert agent.received.endswith(
@@ -383,7 +393,7 @@ def test_a_stream_may_be_silent_for_longer_than_the_limit():
         RecordedAgent(HELLO + reply(2)) as agent,
         Connection(agent.address, silence_max=9) as client,
     ):
-        client.monitor("info")
+        log_lines(client)
         assert client._limit is None
 
 
@@ -458,7 +468,7 @@ def test_records_that_arrive_before_a_reply_are_kept():
     answers = HELLO + reply(2) + b"".join(reply(2, "", log) for log in early)
     answers += reply(3, "", {"Members": []}) + reply(2, "", {"Log": "late"})
     with RecordedAgent(answers, hangs_up=True) as agent, Connection(agent.address) as client:
-        logs = client.monitor("info")
+        logs = log_lines(client)
         assert client.members() == []
         assert list(itertools.islice(logs, 4)) == ["0", "1", "2", "late"]
         with pytest.raises(ConnectionClosed):
@@ -479,7 +489,7 @@ def test_records_that_arrive_before_a_reply_are_kept_up_to_a_limit():
     answers = HELLO + reply(2) + many * reply(2, "", {"Log": "early"})
     answers += reply(3, "", {"Members": []}) + reply(2, "", {"Log": "late"})
     with RecordedAgent(answers, hangs_up=True) as agent, Connection(agent.address) as client:
-        logs = client.monitor("info")
+        logs = log_lines(client)
         client.members()
         assert list(itertools.islice(logs, many)) == ["early"] * (many - 1) + ["late"]
 
