@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from serfd.base.text import escape_line
-from serfd.ctl.output import address_text, columns, json_text, member_name
+from serfd.ctl.output import address_text, columns, json_text, lines_text, member_name
 from serfd.ctl.service_output import is_unwell, maintenance_of, service_rows, services_of
 
 TYPE_CHECKING = False
@@ -205,7 +205,7 @@ def hooks_text(plugins: Sequence[Mapping[str, Any]]) -> str:
         for plugin in plugins
         if "Hooks" in plugin
     ]
-    return "".join(f"{escape_line(line)}\n" for line in lines)
+    return lines_text(lines)
 
 
 def changes_text(changes: Sequence[Mapping[str, Any]]) -> str:
@@ -220,4 +220,4 @@ def changes_text(changes: Sequence[Mapping[str, Any]]) -> str:
             f"{'' if change['Change'] == 'removed' else hooks}"
         )
         lines += [f"  Warning for {change['Name']}: {warning}" for warning in change["Warnings"]]
-    return "".join(f"{escape_line(line)}\n" for line in lines)
+    return lines_text(lines)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection
     from typing import Protocol
 
     from serfd.config.options import Option
@@ -32,9 +32,8 @@ _LIST_MEMBERS = (
 """Prints the names of the agent's members, without unusual ones: a shell may execute them."""
 
 
-def bash(commands: Iterable[Command]) -> str:
+def bash(commands: Collection[Command]) -> str:
     """Return a script for bash 4 and later."""
-    commands = list(commands)
     cases = []
     for command in commands:
         rows = [
@@ -87,9 +86,8 @@ complete -F _serfctl serfctl
 """
 
 
-def zsh(commands: Iterable[Command]) -> str:
+def zsh(commands: Collection[Command]) -> str:
     """Return a script for zsh, to be put into a directory of `fpath` or sourced."""
-    commands = list(commands)
     cases = []
     for command in commands:
         specs = []
@@ -146,9 +144,8 @@ fi
 """
 
 
-def fish(commands: Iterable[Command]) -> str:
+def fish(commands: Collection[Command]) -> str:
     """Return a script for fish."""
-    commands = list(commands)
     rows = [
         "# Completes serfctl in fish:",
         "# serfctl completion fish > ~/.config/fish/completions/serfctl.fish",
@@ -180,11 +177,11 @@ def fish(commands: Iterable[Command]) -> str:
     return "\n".join(rows) + "\n"
 
 
-SCRIPTS: dict[str, Callable[[Iterable[Command]], str]] = {"bash": bash, "zsh": zsh, "fish": fish}
+SCRIPTS: dict[str, Callable[[Collection[Command]], str]] = {"bash": bash, "zsh": zsh, "fish": fish}
 """The generators, by shell."""
 
 
-def _arguments(command: Command, commands: Iterable[Command]) -> str:
+def _arguments(command: Command, commands: Collection[Command]) -> str:
     """Return the fixed words that a command's arguments can be, separated by spaces."""
     if command.arguments == "[COMMAND]":
         return " ".join([other.name for other in commands])

@@ -34,7 +34,8 @@ def refuse_lockout(client: Connection, key: str) -> None:
     answers = [_answer(client, "install-key", {"Key": other}) for other in shared]
     warnings = [answer.get("Messages") or {} for answer in answers]
     if warnings:
-        at_risk = {name: why for name, why in warnings[0].items() if _in_all(name, warnings)}
+        first, *others = warnings
+        at_risk = {name: first[name] for name in set(first).intersection(*others)}
         if at_risk:
             raise CommandFailure(
                 f"{render(failures_text, at_risk).replace('failed:', 'warning:')}"
@@ -55,7 +56,3 @@ def _answer(client: Connection, command: str, body: Mapping[str, Any] | None) ->
 def _names(reply: Mapping[str, Any]) -> list[str]:
     """Return the names of the members that are listed, and of those that are only remembered."""
     return sorted(map(member_name, [*(reply["Members"] or ()), *reply.get("Missing", ())]))
-
-
-def _in_all(name: str, warnings: list[dict[str, str]]) -> bool:
-    return all(name in by_member for by_member in warnings)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from _socket import AF_INET6, inet_ntoa, inet_ntop
+from time import gmtime, localtime, strftime
 
 from serfd.base.address import unmap_ipv4
 from serfd.base.text import escape_line, escape_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
     from typing import Any
 
 
@@ -73,6 +74,21 @@ def columns(rows: Sequence[tuple[str, ...]]) -> str:
     widths = [max(map(len, column)) for column in list(zip(*rows, strict=True))[:-1]]
     line = "".join(f"%-{width}s  " for width in widths) + "%s"
     return "\n".join([line % row for row in rows]).rstrip() + "\n"
+
+
+def lines_text(lines: Iterable[str]) -> str:
+    """Format lines, each escaped and with a newline at its end."""
+    return "".join(f"{escape_line(line)}\n" for line in lines)
+
+
+def local_time_text(seconds: float) -> str:
+    """Format seconds since 1970 for people, with the local time zone."""
+    return strftime("%Y-%m-%d %H:%M:%S %Z", localtime(seconds))
+
+
+def utc_time_text(seconds: float) -> str:
+    """Format seconds since 1970 for JSON: `2026-11-30T18:00:00.250Z`."""
+    return strftime("%Y-%m-%dT%H:%M:%S", gmtime(seconds)) + f".{int(seconds % 1 * 1000):03}Z"
 
 
 def members_json(members: Sequence[Mapping[str, Any]]) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from time import gmtime, localtime, strftime
 
 from serfd.base.text import escape_line
 from serfd.client.commands import Request
@@ -18,7 +17,7 @@ from serfd.ctl.invocation import (
     wants_json,
     with_notice,
 )
-from serfd.ctl.output import columns, json_text
+from serfd.ctl.output import columns, json_text, local_time_text, utc_time_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -111,7 +110,7 @@ def _diagnosis_text(diagnosis: Mapping[str, Any]) -> str:
 def _history_text(entries: Sequence[Mapping[str, Any]]) -> str:
     rows = [
         (
-            strftime("%Y-%m-%d %H:%M:%S %Z", localtime(entry["time"])),
+            local_time_text(entry["time"]),
             escape_line(entry["member"]),
             escape_line(entry["text"]),
         )
@@ -121,7 +120,5 @@ def _history_text(entries: Sequence[Mapping[str, Any]]) -> str:
 
 
 def _history_json(entries: Sequence[Mapping[str, Any]]) -> str:
-    def dated(time: float) -> str:
-        return strftime("%Y-%m-%dT%H:%M:%S", gmtime(time)) + f".{int(time % 1 * 1000):03}Z"
-
-    return json_text({"entries": [{**entry, "time": dated(entry["time"])} for entry in entries]})
+    dated = [{**entry, "time": utc_time_text(entry["time"])} for entry in entries]
+    return json_text({"entries": dated})

@@ -48,9 +48,9 @@ def watch(given: Parsed) -> str:
         now = strftime("%Y-%m-%d %H:%M:%S")
         for member in sorted(client.members(), key=lambda member: str(member.get("Name"))):
             as_change = {"Event": member.get("Status"), "Members": [member]}
-            say(render(lambda change: write(now, change), as_change))
+            say(render(write, now, as_change))
         for _, record in _records(client, "watch"):
-            say(render(lambda now: write(*now), (strftime("%Y-%m-%d %H:%M:%S"), record)))
+            say(render(write, strftime("%Y-%m-%d %H:%M:%S"), record))
     except KeyboardInterrupt:
         stop_streams(client, streams)
     finally:

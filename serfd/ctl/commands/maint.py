@@ -39,12 +39,13 @@ def maint(given: Parsed) -> str:
     instance = given.text("service")
     enable = given.flag("enable")
     node = given.text("node")
+    waits = given.flag("wait")
     _check_options(given)
     # Before -disable, find out whether other maintenance will keep the instances withdrawn.
     notice = "" if enable else find_notice(given, "other_maintenance", node, instance)
     state: Mapping[str, Any] = {}
     error = ""
-    if given.flag("wait") or node:
+    if waits or node:
         state, error = _follow(given)
     else:
         with connect(given) as client:
@@ -61,12 +62,12 @@ def maint(given: Parsed) -> str:
     result: dict[str, Any] = {"service": instance, "enabled": enable}
     if node:
         result["node"] = node
-    if as_json and given.flag("wait"):
+    if as_json and waits:
         say(render(json_text, {**result, **state, "error": error}))
     if error:
         raise CommandFailure(f"serfctl maint: {escape_line(error)}")
     what = " on ".join(filter(None, (instance, node)))
-    if not given.flag("wait"):
+    if not waits:
         text = f"Maintenance of {what or 'the node'} has {'begun' if enable else 'ended'}\n"
         say(json_text(result) if as_json else text)
     elif not as_json:

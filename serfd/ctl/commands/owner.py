@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import sys
-from time import gmtime, localtime, strftime
 
 from serfd.base.text import escape_line
 from serfd.client.commands import MOVE_TIMEOUT, move_resource, resources
 from serfd.client.errors import RpcError
 from serfd.client.protocol import UNSUPPORTED_COMMAND
 from serfd.ctl.invocation import CommandFailure, Misuse, connect, render, say, wants_json
-from serfd.ctl.output import columns, json_text
+from serfd.ctl.output import columns, json_text, lines_text, local_time_text, utc_time_text
+from serfd.ctl.service_output import some_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -65,9 +65,7 @@ def _move(given: Parsed) -> str:
 
 
 def _moved_text(resource: Mapping[str, Any]) -> str:
-    name = resource["name"]
-    holder = resource["holder"]
-    return escape_line(f"{holder} holds {name}. {_outlook(resource)}") + "\n"
+    return lines_text([f"{resource['holder']} holds {resource['name']}. {_outlook(resource)}"])
 
 
 def _outlook(resource: Mapping[str, Any]) -> str:
@@ -83,7 +81,7 @@ def _list_text(found: Mapping[str, Any]) -> str:
     rows: list[tuple[str, ...]] = [_HEADINGS]
     notes = []
     for resource in found["Resources"]:
-        since = "?" if resource["since"] is None else _local_time(resource["since"])
+        since = "?" if resource["since"] is None else local_time_text(resource["since"])
         row = (
             resource["name"],
             resource["plugin"],
@@ -96,12 +94,7 @@ def _list_text(found: Mapping[str, Any]) -> str:
             notes.append(f"{resource['name']}: {resource['problem']}")
         if resource["returns_to"]:
             notes.append(f"{resource['name']} was moved. {_outlook(resource)}")
-    below = "".join([escape_line(note) + "\n" for note in notes])
-    return columns(rows) + (f"\n{below}" if below else "")
-
-
-def _local_time(seconds: float) -> str:
-    return strftime("%Y-%m-%d %H:%M:%S %Z", localtime(seconds))
+    return columns(rows) + (f"\n{lines_text(notes)}" if notes else "")
 
 
 def _voters(resource: Mapping[str, Any]) -> str:
@@ -125,12 +118,9 @@ def _unasked(found: Mapping[str, Any]) -> str:
         ("Silent", "No answer from {}."),
         ("Older", "Members that run Serf hold no resources: {}."),
     )
-    return "".join([note.format(_some(found[key])) + "\n" for key, note in notes if found[key]])
-
-
-def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
-    return escape_line(", ".join(names[:NAMES_MAX])) + more
+    return lines_text(
+        note.format(some_names(found[key], NAMES_MAX)) for key, note in notes if found[key]
+    )
 
 
 def _list_json(found: Mapping[str, Any]) -> str:
@@ -141,6 +131,6 @@ def _list_json(found: Mapping[str, Any]) -> str:
 def _json(resource: Mapping[str, Any]) -> dict[str, Any]:
     since = resource["since"]
     if since is not None:
-        since = strftime("%Y-%m-%dT%H:%M:%S", gmtime(since)) + f".{int(since % 1 * 1000):03}Z"
+        since = utc_time_text(since)
     names = {field: resource[field] or None for field in ("holder", "returns_to")}
     return {**resource, **names, "since": since}

@@ -49,12 +49,13 @@ def query(given: Parsed) -> str:
         raise CommandFailure("Relay factor must be between 0 and 255")
     want_ack = not given.flag("no-ack")
     timeout = given.seconds("timeout")
+    nodes = given.texts("node")
     acks: list[str] = []
     responses: dict[str, str] = {}
     request = commands.query(
         name,
         payload,
-        nodes=given.texts("node") or None,
+        nodes=nodes or None,
         tags=tags,
         want_ack=want_ack,
         relay_factor=relay_factor,
@@ -81,11 +82,11 @@ def query(given: Parsed) -> str:
             raise CommandFailure("Query interrupted") from None
         else:
             if not is_called_serf():
-                _name_the_silent(client, given.texts("node"), tags, responses)
+                _name_the_silent(client, nodes, tags, responses)
     if as_json:
         return json_text({"Acks": acks or None, "Responses": dict(sorted(responses.items()))})
     totals = f"Total Acks: {len(acks)}\n" if want_ack else ""
-    unheard = [node for node in given.texts("node") if node not in acks and node not in responses]
+    unheard = [node for node in nodes if node not in acks and node not in responses]
     notice = find_notice(given, "absent_member", unheard) if unheard else ""
     if tags and want_ack and not (notice or acks or responses) and wants_notices(given):
         notice = "no member has acknowledged the query in time; compare -tag with serfctl members"

@@ -40,7 +40,7 @@ def stop_deploy(given: Parsed) -> str:
     secret = given_secret(given)
     answers: dict[str, dict[str, Any]] = {}
     with connect(given, "the members to answer") as client:
-        running = render(lambda body: _unfinished(body, service.lower()), client.call("deploys"))
+        running = render(_unfinished, client.call("deploys"), service.lower())
         if not running:
             raise CommandFailure(f"No deploy of {escape_line(service)} is running")
         for deploy, members in running.items():

@@ -16,6 +16,7 @@ from select import select
 from textwrap import wrap
 from threading import Event, Thread
 from time import monotonic, strftime
+from typing import NamedTuple
 
 from serfd.base.text import escape_line
 from serfd.client.commands import CHANGES, resources
@@ -136,23 +137,15 @@ def _show(follower: Follower, keyboard: int) -> None:
         raise follower.error
 
 
-class View:
+class View(NamedTuple):
     """What the agent last answered."""
 
-    __slots__ = ("changes", "members", "state")
-
-    def __init__(
-        self,
-        state: Sequence[tuple[str, str]],
-        members: Sequence[Mapping[str, Any]],
-        changes: Sequence[str],
-    ) -> None:
-        self.state = state
-        """Headings and values about the agent itself."""
-        self.members = members
-        """All members, in the order of `urgency`."""
-        self.changes = changes
-        """The latest changes of members, a line for each, the newest last."""
+    state: Sequence[tuple[str, str]]
+    """Headings and values about the agent itself."""
+    members: Sequence[Mapping[str, Any]]
+    """All members, in the order of `urgency`."""
+    changes: Sequence[str]
+    """The latest changes of members, a line for each, the newest last."""
 
 
 class Follower(Thread):
@@ -197,7 +190,7 @@ class Follower(Thread):
         stats = self._client.stats()
         now = strftime("%H:%M:%S")
         for record in self._client.take_records():
-            lines = render(lambda record: change_text(now, record), record).splitlines()
+            lines = render(change_text, now, record).splitlines()
             self._changes.extend(lines)
             self._counts_when_fetched = []
         counts = [stats.get("serf", {}).get(name) for name in ("members", "failed", "left")]
@@ -206,12 +199,12 @@ class Follower(Thread):
         if counts != self._counts_when_fetched and monotonic() >= self._members_due:
             asked = monotonic()
             members = self._client.members()
-            self._instances = render(lambda stats: instances_of(self._client, stats), stats)
-            self._members = render(lambda found: _listed(found, self._instances), members)
+            self._instances = render(instances_of, self._client, stats)
+            self._members = render(_listed, members, self._instances)
             self._counts_when_fetched = counts
             self._members_due = monotonic() + MEMBERS_PAUSE * (monotonic() - asked)
-        report = render(lambda stats: report_of(self._client, stats), stats)
-        state = render(lambda stats: _state(stats, self._members, report, self._instances), stats)
+        report = render(report_of, self._client, stats)
+        state = render(_state, stats, self._members, report, self._instances)
         self._publish(state)
         if monotonic() >= self._owners_due and render(_knows_resources, stats):
             self._owners = render(_owner_rows, self._client.ask(resources()))
