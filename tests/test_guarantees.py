@@ -17,7 +17,7 @@ from serfd.sim import checks
 from serfd.sim.cluster import Cluster
 from tests.one_node import OneNode, address, state
 from tests.protocol.serf.messages import query
-from tests.sim.clusters import agreed, make
+from tests.sim.clusters import agreed, make, usual_detection_bound
 from tests.sim.conftest import silent_nodes
 
 __all__ = ["silent_nodes"]
@@ -39,7 +39,7 @@ def test_the_table_of_time_bounds_is_what_the_simulator_checks(members: int) -> 
     seconds = (
         checks.spreading_bound(config.gossip, members),
         checks.suspicion_timeout(config.gossip, members),
-        checks.usual_detection_bound(config.gossip, members),
+        usual_detection_bound(config.gossip, members),
         checks.detection_bound(config.gossip, members, score=0),
     )
     minutes = math.ceil(checks.convergence_bound(config, members, score=0) / 60)

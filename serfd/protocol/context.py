@@ -2,13 +2,15 @@
 
 import logging
 from collections.abc import Callable
+from copy import copy
 from functools import partial
 from random import Random
 
 from serfd.base.bounded import Sizes
+from serfd.base.errors import CommandError
 from serfd.base.limits import LimitedLog, event_lines
 from serfd.base.metrics import Metrics
-from serfd.protocol.effects import Effect, NonceSource, Notify
+from serfd.protocol.effects import Command, Effect, Finish, NonceSource, Notify, T
 from serfd.protocol.timers import Args, Time, TimedCalls
 
 
@@ -77,11 +79,13 @@ class Context:
         if listener is not None:
             self.effects.append(Notify(partial(listener, *args)))
 
+    def finish(self, command: Command[T], result: T | CommandError) -> None:
+        """Report the result of a command to the node's owner."""
+        self.effects.append(Finish(command, result))
+
     def for_layer(self, log: logging.Logger) -> "Context":
         """Return the context for another layer of the same node."""
-        other = Context(
-            time=self.time, rng=self.rng, nonce=self.nonce, metrics=self.metrics, log=log
-        )
-        other.effects = self.effects
-        other.sizes = self.sizes
+        other = copy(self)
+        other.log = Log(log, self.time)
+        other.timers = TimedCalls()
         return other

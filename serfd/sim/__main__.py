@@ -10,7 +10,7 @@ import logging
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import nullcontext
 from functools import partial
 from multiprocessing import get_context
@@ -31,7 +31,7 @@ REDUCED_CPU_MAX = 10.0
 since that takes about thirty more runs."""
 
 
-def main(arguments: list[str] | None = None, *, play: Callable[..., Outcome] = play) -> int:
+def main(arguments: list[str] | None = None) -> int:
     """Run what the command line asks for; return 0 if every check held, else 1."""
     options = _options().parse_args(arguments)
     if not options.log:
@@ -43,15 +43,15 @@ def main(arguments: list[str] | None = None, *, play: Callable[..., Outcome] = p
         seeds = options.seeds or [seed]
         return _run_scenario(options.scenario, seeds, until_failure=options.until_failure)
     if options.seeds is None:
-        outcome = _play(play, options, seed)
-        _print_timeline(outcome)
-        return 1 if outcome[0].failure is not None else 0
-    return _play_many(play, options)
+        outcome, cpu = _play(options, seed)
+        _print_timeline(outcome, cpu)
+        return 1 if outcome.failure is not None else 0
+    return _play_many(options)
 
 
-def _play_many(play: Callable[..., Outcome], options: argparse.Namespace) -> int:
+def _play_many(options: argparse.Namespace) -> int:
     """Run one cluster for each seed, on all cores; return 0 if every check held, else 1."""
-    run = partial(_play_one_of_many, play, options)
+    run = partial(_play_one_of_many, options)
     jobs = 1 if options.log else min(len(options.seeds), os.cpu_count() or 1)
     failed = 0
     cpu = 0.0
@@ -69,20 +69,18 @@ def _play_many(play: Callable[..., Outcome], options: argparse.Namespace) -> int
     return 1 if failed or (shares.too_low and len(options.seeds) >= SEEDS_MIN) else 0
 
 
-def _play_one_of_many(
-    play: Callable[..., Outcome], options: argparse.Namespace, seed: int
-) -> tuple[str, bool, float, Shares]:
+def _play_one_of_many(options: argparse.Namespace, seed: int) -> tuple[str, bool, float, Shares]:
     """Return a line about the run, whether it has failed, its seconds of CPU, and its shares.
 
     A run that fails is repeated with fewer and fewer faults, so that its timeline is short.
     """
-    outcome, cpu = _play(play, options, seed)
+    outcome, cpu = _play(options, seed)
     if outcome.failure is None or cpu > REDUCED_CPU_MAX:
         return _summary_line(seed, outcome, cpu), outcome.failure is not None, cpu, outcome.shares
 
     def with_only(faults: Sequence[int]) -> Outcome:
         fewer = argparse.Namespace(**{**vars(options), "only": faults})
-        return _play(play, fewer, seed)[0]
+        return _play(fewer, seed)[0]
 
     needed = fewest_faults(len(outcome.faults), lambda some: with_only(some).failure is not None)
     outcome = with_only(needed)
@@ -164,9 +162,7 @@ def _run_scenario(name: str, seeds: Iterable[int], *, until_failure: bool) -> in
     return 1 if missed else 0
 
 
-def _play(
-    play: Callable[..., Outcome], options: argparse.Namespace, seed: int
-) -> tuple[Outcome, float]:
+def _play(options: argparse.Namespace, seed: int) -> tuple[Outcome, float]:
     """Do the run of one seed; return its outcome and the seconds of CPU that it took."""
     nodes, profile = draw_cluster(seed)
     nodes = options.nodes or nodes
@@ -191,16 +187,15 @@ def _play(
     return outcome, time.process_time() - started_at
 
 
-def _print_timeline(played: tuple[Outcome, float]) -> None:
-    outcome, cpu = played
+def _print_timeline(outcome: Outcome, cpu: float) -> None:
     cluster = outcome.cluster
     timeline = Timeline.of(cluster.history)
     for at, line in timeline.lines:
         print(f"{at:9.3f}  {line}")
     print()
     for kind in ("suspicion", "failure"):
-        wrong = timeline.wrong.get(kind, 0)
-        print(f"{kind}: {timeline.accusations.get(kind, 0)} episodes, {wrong} of healthy members")
+        wrong = timeline.wrong[kind]
+        print(f"{kind}: {timeline.accusations[kind]} episodes, {wrong} of healthy members")
     print(outcome.shares)
     print(f"incarnations raised: {timeline.refutations}")
     print(

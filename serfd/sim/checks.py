@@ -15,7 +15,7 @@ from serfd.protocol.gossip.peer import socket_address
 from serfd.protocol.wire.envelope import Envelope
 from serfd.protocol.wire.packet import PacketCodec
 from serfd.protocol.wire.swim_messages import ENCRYPT
-from serfd.sim.process import End, Happening, IssuedCommand, Process
+from serfd.sim.process import FAILED, End, Happening, IssuedCommand, Process
 
 NAME_SIZE_MIN = 6
 """Shorter names are not searched for in encrypted bytes, where they occur by chance."""
@@ -71,18 +71,6 @@ def detection_bound(gossip: GossipConfig, members: int, *, score: int) -> float:
         + timeout * gossip.suspicion_max_timeout_mult
         + EXCHANGE_SLACK
     )
-
-
-def usual_detection_bound(gossip: GossipConfig, members: int) -> float:
-    """Return a bound that almost always holds in a healthy cluster that loses no packets.
-
-    In each probe interval, every other node probes the crashed one with a probability of one in
-    `members`: the probability that not enough of them did so in 25 intervals is below 10⁻⁷. Their
-    accusations reduce the timeout to its minimum, and gossip spreads the result.
-    """
-    intervals = min(25, 2 * (members + 2)) + 1
-    timeout = suspicion_timeout(gossip, members)
-    return intervals * gossip.probe_interval + timeout + spreading_bound(gossip, members)
 
 
 def spreading_bound(gossip: GossipConfig, members: int) -> float:
@@ -141,7 +129,7 @@ def all_list_all(running: Sequence[Process]) -> bool:
 def accuracy(history: Iterable[Happening]) -> str | None:
     """Without faults, no member is ever suspected, and none fails."""
     for happening in history:
-        if happening.what in ("suspects", MemberEventKind.FAILED.value):
+        if happening.what in ("suspects", FAILED):
             return (
                 f"at {happening.time:.3f} s {happening.who} {happening.what} {happening.about}, "
                 "though nothing was wrong"
@@ -249,12 +237,11 @@ def _first_contradiction(island: Sequence[Process], gone: Collection[str]) -> st
 def rest(running: Iterable[Process]) -> str | None:
     """No node has a suspicion, a message or an event left. Holds after the convergence bound."""
     for process in running:
-        machine = process.machine
         if process.suspects:
             return f"{process.key} still suspects {process.suspects[0]}"
         stats = process.node.stats()
         for queue in ("gossip_queue", "intent_queue", "query_queue", "event_queue"):
-            if stats[queue] != "0" and machine.table.anyone_else:
+            if stats[queue] != "0" and process.machine.table.anyone_else:
                 return f"{process.key} has {stats[queue]} messages left in its {queue}"
         for name in process.node.layer.services.lacking:
             return f"{process.key} still lacks the services of {name}"
@@ -325,18 +312,15 @@ def endings(running: Sequence[Process], ended: Iterable[Process]) -> str | None:
 
 def is_end_known(gone: Process, running: Iterable[Process]) -> bool:
     """Whether none of the exceptions of `endings` applies."""
-    reported = [
-        (time, event.kind)
+    left_at = [
+        time
         for process in running
-        for time, event in process.events
-        if isinstance(event, MemberEvent)
-        and any(member.name == gone.name for member in event.members)
+        for time, kind, member in process.member_changes()
+        if kind is MemberEventKind.LEAVE and member.name == gone.name
     ]
     if gone.end is not End.LEFT:
-        return not any(
-            kind is MemberEventKind.LEAVE and at < gone.ended_at for at, kind in reported
-        )
-    return any(kind is MemberEventKind.LEAVE and at > gone.started_at for at, kind in reported)
+        return not any(time < gone.ended_at for time in left_at)
+    return any(time > gone.started_at for time in left_at)
 
 
 def revivals(process: Process, started: Sequence[Process], *, grace: float) -> str | None:
@@ -346,30 +330,27 @@ def revivals(process: Process, started: Sequence[Process], *, grace: float) -> s
     member sent just before its end may still arrive, with a higher incarnation.
     """
     reported_at: dict[str, float] = {}
-    for time, event in process.events:
-        if not isinstance(event, MemberEvent):
-            continue
-        for name in (member.name for member in event.members):
-            if event.kind in (MemberEventKind.FAILED, MemberEventKind.LEAVE):
-                reported_at.setdefault(name, time)
-            elif event.kind is MemberEventKind.JOIN and name in reported_at:
-                since = reported_at.pop(name)
-                lives = [life for life in started if life.name == name and life.started_at <= time]
-                is_over = all(not life.is_running and life.ended_at <= since for life in lives)
-                if lives and is_over and time > since + grace:
-                    return (
-                        f"{process.key} revived {name} at {time:.3f} s, though it had reported "
-                        f"its end at {since:.3f} s"
-                    )
+    for time, kind, member in process.member_changes():
+        name = member.name
+        if kind in (MemberEventKind.FAILED, MemberEventKind.LEAVE):
+            reported_at.setdefault(name, time)
+        elif kind is MemberEventKind.JOIN and name in reported_at:
+            since = reported_at.pop(name)
+            lives = [life for life in started if life.name == name and life.started_at <= time]
+            is_over = all(not life.is_running and life.ended_at <= since for life in lives)
+            if lives and is_over and time > since + grace:
+                return (
+                    f"{process.key} revived {name} at {time:.3f} s, though it had reported "
+                    f"its end at {since:.3f} s"
+                )
     return None
 
 
 def farewells(process: Process) -> str | None:
     """A member announces nothing after its farewell, so no other node learns `AFTER_FAREWELL`."""
-    for time, event in process.events:
-        for member in event.members if isinstance(event, MemberEvent) else ():
-            if AFTER_FAREWELL in member.tags and member.name != process.name:
-                return f"{process.key} heard {member.name} after its farewell, at {time:.3f} s"
+    for time, _, member in process.member_changes():
+        if AFTER_FAREWELL in member.tags and member.name != process.name:
+            return f"{process.key} heard {member.name} after its farewell, at {time:.3f} s"
     return None
 
 
@@ -381,19 +362,16 @@ def reports(process: Process, *, coalesced: bool = False) -> str | None:
     """
     last: dict[str, Member] = {}
     reported: dict[str, Status] = {}
-    for time, event in process.events:
-        if not isinstance(event, MemberEvent):
-            continue
-        for member in event.members:
-            before = reported.get(member.name, Status.NONE)
-            last[member.name] = member
-            is_brief = coalesced and member.status in _GONE and member.status is not before
-            if before not in _STATUSES_BEFORE[event.kind] and not is_brief:
-                return (
-                    f"{process.key} reported {event.name} of {member.name} at {time:.3f} s, which "
-                    f"was {before.text} by its last event"
-                )
-            reported[member.name] = _STATUS_AFTER.get(event.kind, before)
+    for time, kind, member in process.member_changes():
+        before = reported.get(member.name, Status.NONE)
+        last[member.name] = member
+        is_brief = coalesced and member.status in _GONE and member.status is not before
+        if before not in _STATUSES_BEFORE[kind] and not is_brief:
+            return (
+                f"{process.key} reported {kind.value} of {member.name} at {time:.3f} s, which "
+                f"was {before.text} by its last event"
+            )
+        reported[member.name] = _STATUS_AFTER.get(kind, before)
     for member in process.node.members():
         status = reported.pop(member.name, Status.NONE)
         if status is not (Status.ALIVE if member.status is Status.LEAVING else member.status):
@@ -417,10 +395,7 @@ def undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | 
     that has restarted may report an event as missed instead: it cannot tell one from beyond a
     partition from one of its outage.
     """
-    heard = {
-        process: {e.name for _, e in process.events if isinstance(e, UserEvent)}
-        for process in running
-    }
+    heard = {process: {event.name for event in process.user_events} for process in running}
     known = {name for names in heard.values() for name in names}
     if known - sent.keys():
         return f"nobody sent the event {min(known - sent.keys())!r}"

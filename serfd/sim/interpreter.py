@@ -5,6 +5,7 @@ encryption are the real ones.
 """
 
 import math
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -37,12 +38,16 @@ RECEIVE_BUFFER = 1_800
 """Inputs that wait for a paused or busy process at most; further packets are lost."""
 
 
+@dataclass(eq=False, repr=False)
 class Interpreter:
     """Runs all processes of one cluster."""
 
-    def __init__(
-        self, agenda: Agenda, network: Network, record: Record, packets_max: float = math.inf
-    ) -> None:
+    agenda: Agenda
+    network: Network
+    record: Record
+    packets_max: float = math.inf
+
+    def __post_init__(self) -> None:
         self.processes: dict[str, Process] = {}
         """The latest process of each place, by its key."""
         self.unfinished: list[IssuedCommand] = []
@@ -52,13 +57,9 @@ class Interpreter:
         self.packet_bytes = 0
         self.cpu: SharedCpu | None = None
         """The CPU that all processes share; None: their work takes no time."""
-        self._packets_max = packets_max
-        self._agenda = agenda
-        self._network = network
-        self._record = record
         self._at_address: dict[Address, Process] = {}
         self._issued: dict[Command[Any], IssuedCommand] = {}
-        self.streams = Streams(agenda, network, self._at_address, self._give_input)
+        self.streams = Streams(self.agenda, self.network, self._at_address, self._give_input)
 
     # Processes and commands.
 
@@ -66,42 +67,42 @@ class Interpreter:
         """Run a new process in its place."""
         self.processes[process.key] = process
         self._at_address[process.address] = process
-        self._record.changed()
+        self.record.changed()
         self.settle(process)
 
     def stop(self, process: Process, end: End) -> None:
         """End a process: its connections break, and its commands stay without a result."""
         process.end = end
-        process.ended_at = self._agenda.now
-        self._record.note(process.key, end.value)
+        process.ended_at = self.agenda.now
+        self.record.note(process.key, end.value)
         process.suspects = ()
         process.backlog = None
         self.streams.reset(process)
         for issued in [pending for pending in self.unfinished if pending.process is process]:
             self._drop(issued)
-        self._record.changed()
+        self.record.changed()
 
     def pause(self, process: Process, seconds: float) -> None:
         """Let the inputs of a process wait for this long."""
         process.backlog = []
-        self._record.note(process.key, "is paused", f"for {seconds:.1f} s")
-        self._agenda.after(seconds, self._resume, process)
+        self.record.note(process.key, "is paused", f"for {seconds:.1f} s")
+        self.agenda.after(seconds, self._resume, process)
 
     def issue(self, process: Process, command: Command[Any]) -> IssuedCommand:
         """Register a command that the node of a process has accepted."""
         assert process.is_running, f"{process.key} does not run"
         assert not process.is_paused, f"{process.key} is paused"
-        issued = IssuedCommand(process, command, self._agenda.now)
+        issued = IssuedCommand(process, command, self.agenda.now)
         self.unfinished.append(issued)
         self._issued[command] = issued
-        self._record.changed()
+        self.record.changed()
         # Effects are carried out in the next step, so that the caller can wait for the result.
-        self._agenda.after(0.0, self.settle, process)
+        self.agenda.after(0.0, self.settle, process)
         return issued
 
     def forget(self, issued: IssuedCommand) -> None:
         """End a query without a result; any other command runs to completion."""
-        if issued.process.node.forget(self._agenda.now, issued.command):
+        if issued.process.node.forget(self.agenda.now, issued.command):
             self._drop(issued)
 
     def packet_arrives(self, to: Address, data: bytes, source: Address) -> None:
@@ -128,7 +129,7 @@ class Interpreter:
             process.score_max = memberlist.awareness.score
         if memberlist.local.incarnation != process.incarnation:
             process.incarnation = memberlist.local.incarnation
-            self._record.note(process.key, "raises its incarnation", str(process.incarnation))
+            self.record.note(process.key, "raises its incarnation", str(process.incarnation))
         self._set_alarm(process)
 
     # Inputs.
@@ -151,15 +152,15 @@ class Interpreter:
         self.settle(process)
 
     def _receive(self, process: Process, data: bytes, source: Address) -> None:
-        process.node.packet_received(self._agenda.now, data, source)
+        process.node.packet_received(self.agenda.now, data, source)
 
     def _resume(self, process: Process) -> None:
         if not process.is_running:
             return
         backlog, process.backlog = process.backlog, None
         assert backlog is not None
-        self._record.note(process.key, "goes on")
-        self._record.changed()
+        self.record.note(process.key, "goes on")
+        self.record.changed()
         # As the driver does: waiting inputs are read before timers are looked at.
         for step, args in backlog:
             step(*args)
@@ -171,7 +172,7 @@ class Interpreter:
         due = process.node.next_wakeup()
         if due is not None and due != process.wake_at:
             process.wake_at = due
-            self._agenda.push(max(due, self._agenda.now), self._ring, process, due)
+            self.agenda.push(max(due, self.agenda.now), self._ring, process, due)
 
     def _ring(self, process: Process, due: float) -> None:
         """Run the node's timers, unless this alarm is outdated or the process is paused or over."""
@@ -184,11 +185,11 @@ class Interpreter:
 
     def _wake(self, process: Process) -> None:
         process.wake_at = None
-        process.node.wake(self._agenda.now)
+        process.node.wake(self.agenda.now)
 
     def _keyring_saved(self, process: Process) -> None:
         if process.is_running:
-            process.node.keyring_saved(self._agenda.now, None)
+            process.node.keyring_saved(self.agenda.now, None)
             self.settle(process)
 
     def _compare_suspects(self, process: Process) -> None:
@@ -199,10 +200,10 @@ class Interpreter:
             process.suspects = current
             for name in current:
                 if name not in before:
-                    self._record.note(process.key, "suspects", name)
+                    self.record.note(process.key, "suspects", name)
             for name in before:
                 if name not in current:
-                    self._record.note(process.key, "clears", name)
+                    self.record.note(process.key, "clears", name)
 
     # Effects.
 
@@ -211,7 +212,7 @@ class Interpreter:
 
         Two runs with the same seed must produce the same record.
         """
-        record = self._record
+        record = self.record
         match effect:
             case SendPacket():
                 record.effect(process, b"p", effect.data)
@@ -236,7 +237,7 @@ class Interpreter:
                     snapshot[:] = [*([] if replace else snapshot), *lines]
             case SaveKeyring(keys):
                 record.effect(process, b"k", b"%d" % len(keys))
-                self._agenda.after(0.0, self._keyring_saved, process)
+                self.agenda.after(0.0, self._keyring_saved, process)
             case Stop(reason):
                 record.effect(process, b"s", reason.encode())
                 self.stop(process, End.STOPPED)
@@ -260,31 +261,31 @@ class Interpreter:
         self.packet_bytes += len(data)
         if self.cpu is not None:
             self.cpu.charge()
-        if self.packets > self._packets_max:
-            raise self._record.failure(f"a flood of {self.packets} packets")
+        if self.packets > self.packets_max:
+            raise self.record.failure(f"a flood of {self.packets} packets")
         sealed = process.sealed_part(data)
         if sealed is not None:
-            self._record.fail_on(checks.packet_secrecy(sealed, self.processes))
-        network = self._network
+            self.record.fail_on(checks.packet_secrecy(sealed, self.processes))
+        network = self.network
         target = self._at_address.get(to)
         if target is None or network.loses() or not network.passes(process.key, target.key):
             return
-        due = self._agenda.now + network.delay(process.key, target.key, self._agenda.now)
+        due = self.agenda.now + network.delay(process.key, target.key, self.agenda.now)
         for extra_delay in network.detours():
-            self._agenda.push(due + extra_delay, self.packet_arrives, to, data, process.address)
+            self.agenda.push(due + extra_delay, self.packet_arrives, to, data, process.address)
 
     def _emit(self, process: Process, event: Any) -> None:
-        process.events.append((self._agenda.now, event))
+        process.events.append((self.agenda.now, event))
         if isinstance(event, MemberEvent):
             for member in event.members:
-                self._record.note(process.key, event.name, member.name)
+                self.record.note(process.key, event.name, member.name)
         for listener in process.listeners:
             listener(event)
 
     def _finish(self, process: Process, command: Command[Any], result: Any) -> None:
         issued = self._issued.get(command)
         assert issued is not None, f"{command} of {process.key} finished twice, or was not issued"
-        issued.finished_at = self._agenda.now
+        issued.finished_at = self.agenda.now
         issued.result = result
         self._drop(issued)
         for step in issued.on_finish:

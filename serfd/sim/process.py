@@ -1,12 +1,15 @@
 """The simulator's state for one life of a node: its `Process`, sockets and commands."""
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, NamedTuple
 
-from serfd.events import Event, UserEvent
+from msgspec import Struct
+
+from serfd.events import Event, Member, MemberEvent, MemberEventKind, UserEvent
 from serfd.protocol.effects import Address, Command, StreamId
 from serfd.protocol.serf.node import Node
 from serfd.protocol.wire.sealing import Keyring
@@ -16,6 +19,8 @@ MET = "list all"
 """In a history: all nodes have met, so that each lists all others as alive."""
 STARTS = "starts again"
 """In a history: a node is restarted."""
+FAILED = MemberEventKind.FAILED.value
+"""In a history: a node reports that a member has failed."""
 EVENTS_MAX = 10_000
 """Events kept per process; the oldest are discarded."""
 
@@ -43,26 +48,20 @@ class Happening(NamedTuple):
     """The member's name, or further words."""
 
 
-class IssuedCommand:
+class IssuedCommand(Struct, eq=False):
     """A command that was given to a process, its answers and its result."""
 
-    __slots__ = (
-        "answers", "command", "finished_at", "issued_at", "on_answer", "on_finish", "process",
-        "result",
-    )  # fmt: skip
-
-    def __init__(self, process: "Process", command: Command[Any], now: float) -> None:
-        self.process = process
-        self.command = command
-        self.issued_at = now
-        self.finished_at: float | None = None
-        self.result: Any = None
-        self.answers: list[Any] = []
-        """The answers that arrived before the result."""
-        self.on_answer: list[Callable[[Any], None]] = []
-        """Called with each answer when it arrives."""
-        self.on_finish: list[Callable[[IssuedCommand], None]] = []
-        """Called when the command is finished."""
+    process: "Process"
+    command: Command[Any]
+    issued_at: float
+    finished_at: float | None = None
+    result: Any = None
+    answers: list[Any] = []
+    """The answers that arrived before the result."""
+    on_answer: list[Callable[[Any], None]] = []
+    """Called with each answer when it arrives."""
+    on_finish: "list[Callable[[IssuedCommand], None]]" = []
+    """Called when the command is finished."""
 
     @property
     def took(self) -> float:
@@ -71,27 +70,21 @@ class IssuedCommand:
         return self.finished_at - self.issued_at
 
 
-class Socket:
+class Socket(Struct, eq=False):
     """One side of a connection."""
 
-    __slots__ = (
-        "held_until", "is_connected", "is_open", "last_arrival_at", "peer", "process", "stream",
-        "unsent",
-    )  # fmt: skip
-
-    def __init__(self, process: "Process", stream: StreamId | None) -> None:
-        self.process = process
-        self.stream = stream
-        """None on the accepting side until the process has accepted the connection."""
-        self.peer: Socket | None = None
-        self.is_open = True
-        self.is_connected = False
-        self.unsent: list[bytes] = []
-        """What was written before the connection was established."""
-        self.last_arrival_at = 0.0
-        """Later segments do not overtake the last one."""
-        self.held_until = 0.0
-        """Until then no segment gets through, and segments are sent again."""
+    process: "Process"
+    stream: StreamId | None
+    """None on the accepting side until the process has accepted the connection."""
+    peer: "Socket | None" = None
+    is_open: bool = True
+    is_connected: bool = False
+    unsent: list[bytes] = []
+    """What was written before the connection was established."""
+    last_arrival_at: float = 0.0
+    """Later segments do not overtake the last one."""
+    held_until: float = 0.0
+    """Until then no segment gets through, and segments are sent again."""
 
 
 def address_bytes(number: int) -> bytes:
@@ -101,62 +94,48 @@ def address_bytes(number: int) -> bytes:
     return (*forms, (IPv6Address("fd00::1") + number).packed)[number % 3]
 
 
+@dataclass(eq=False, repr=False)
 class Process:
     """One life of a node."""
 
-    __slots__ = (
-        "addr", "address", "backlog", "end", "ended_at", "events", "incarnation", "is_joining",
-        "is_sealed", "joined_at", "key", "keyring", "label", "listeners", "machine", "missed",
-        "node", "number", "score_max", "sockets", "started_at", "suspects", "wake_at",
-    )  # fmt: skip
+    key: str
+    node: Node
+    address: Address
+    addr: bytes
+    """The IP address of `address`, as the bytes that gossip carries."""
+    keyring: Keyring
+    number: int
+    """The number of processes started before this one."""
+    started_at: float
+    end: End | None = None
+    ended_at: float = 0.0
+    is_sealed: bool = False
+    """Whether everything it sends must be encrypted, whatever the node does."""
+    label: bytes = b""
+    """The cluster label, which precedes encrypted bytes."""
+    is_joining: bool = False
+    """Whether it repeats its join until a node answers."""
+    backlog: list[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
+    """The inputs that wait while the process is paused, as calls; None while it is not."""
+    wake_at: float | None = None
+    """The virtual time for which the node's wake-up is scheduled; None if there is none."""
+    suspects: tuple[str, ...] = ()
+    """The members it suspected after its last input."""
+    score_max: int = 0
+    """The worst health score it ever had."""
 
-    def __init__(
-        self,
-        key: str,
-        node: Node,
-        address: Address,
-        addr: bytes,
-        keyring: Keyring,
-        *,
-        number: int,
-        now: float,
-    ) -> None:
-        self.key = key
-        self.node = node
-        self.machine = node.memberlist
+    def __post_init__(self) -> None:
+        self.machine = self.node.memberlist
         """The node's gossip layer, which probes and suspects members."""
-        self.address = address
-        self.addr = addr
-        """The IP address of `address`, as the bytes that gossip carries."""
-        self.keyring = keyring
-        self.number = number
-        """The number of processes started before this one."""
-        self.started_at = now
-        self.end: End | None = None
-        self.ended_at = 0.0
-        self.is_sealed = False
-        """Whether everything it sends must be encrypted, whatever the node does."""
-        self.label = b""
-        """The cluster label, which precedes encrypted bytes."""
-        self.is_joining = False
-        """Whether it repeats its join until a node answers."""
-        self.joined_at = now
+        self.joined_at = self.started_at
         """When a node answered; the start of a process that did not have to join."""
-        self.backlog: list[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
-        """The inputs that wait while the process is paused, as calls; None while it is not."""
         self.sockets: dict[StreamId, Socket] = {}
         self.missed: deque[UserEvent] = deque(maxlen=EVENTS_MAX)
         """The events that the node has reported as missed during its outage, and not emitted."""
-        node.layer.event_receiver.notify_missed = self.missed.extend
+        self.node.layer.event_receiver.notify_missed = self.missed.extend
         self.events: deque[tuple[float, Event]] = deque(maxlen=EVENTS_MAX)
         self.listeners: list[Callable[[Event], object]] = []
         """Called with each event when it happens."""
-        self.wake_at: float | None = None
-        """The virtual time for which the node's wake-up is scheduled; None if there is none."""
-        self.suspects: tuple[str, ...] = ()
-        """The members it suspected after its last input."""
-        self.score_max = 0
-        """The worst health score it ever had."""
         # The incarnation as last seen, by which the simulator notices that the node raises it.
         self.incarnation = self.machine.local.incarnation
 
@@ -174,6 +153,18 @@ class Process:
     def is_paused(self) -> bool:
         """Whether the process is paused: its inputs wait."""
         return self.backlog is not None
+
+    @property
+    def user_events(self) -> list[UserEvent]:
+        """The user events that the node has emitted, in order."""
+        return [event for _, event in self.events if isinstance(event, UserEvent)]
+
+    def member_changes(self) -> Iterator[tuple[float, MemberEventKind, Member]]:
+        """Yield the time, the kind and each member of the node's member events, in order."""
+        for time, event in self.events:
+            if isinstance(event, MemberEvent):
+                for member in event.members:
+                    yield time, event.kind, member
 
     def sealed_part(self, data: bytes) -> bytes | None:
         """Return the part of the data that must be encrypted, without the label; None: no part."""

@@ -7,6 +7,7 @@ happens when, so each exercise states exactly what every node must see, and how 
 from base64 import b64encode
 from collections.abc import Callable, Collection
 from contextlib import ExitStack
+from functools import partial
 from random import Random
 
 from serfd.base.errors import CommandError
@@ -19,7 +20,6 @@ from serfd.events import (
     QueryAnswer,
     QueryDone,
     Status,
-    UserEvent,
 )
 from serfd.protocol.effects import Address
 from serfd.protocol.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
@@ -30,7 +30,7 @@ from serfd.protocol.wire.sealing import NONCE_SIZE, Keyring
 from serfd.protocol.wire.swim_messages import Dead, Suspect, encode
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
-from serfd.sim.process import End, Happening, Process
+from serfd.sim.process import FAILED, End, Happening
 
 SCRIPT_NODES = 12
 SPREAD_SECONDS = 0.3
@@ -104,7 +104,8 @@ class ScriptedRun:
             for at, payload in zip(sorted(rng.random() for _ in numbers), numbers, strict=True):
                 cluster.after(0.3 * at, cluster.user_event, sender, f"of {sender}", payload)
         for number, payload in enumerate(numbers[:4]):
-            cluster.after(0.1 * number, self._send_load, senders[3], payload)
+            send = partial(cluster.user_event, senders[3], "load", payload, coalesce=True)
+            cluster.after(0.1 * number, send)
         cluster.run(0.3 + SPREAD_SECONDS)
         expected = {f"of {sender}": numbers for sender in senders[:3]}
         # So long that a packet carries only a few of them.
@@ -116,10 +117,10 @@ class ScriptedRun:
         expected |= {"first": [b""], "long": long, "load": [numbers[3]]}
         for process in cluster.running:
             heard: dict[str, list[bytes]] = {}
-            for event in _heard(process):
+            for event in process.user_events:
                 heard.setdefault(event.name, []).append(event.payload)
             self._expect(heard == expected, f"{process.key} heard the events {heard}")
-            ltimes = {event.name: event.ltime for event in _heard(process)}
+            ltimes = {event.name: event.ltime for event in process.user_events}
             self._expect(ltimes["first"] < ltimes["long"], "the clocks of events stand still")
         self._expect_within(
             2.0, "all messages were sent often enough", lambda: cluster.unrest is None
@@ -129,7 +130,7 @@ class ScriptedRun:
         """Every member that matches answers and acknowledges once, and no other."""
         cluster = self._cluster
         for process in cluster.running:
-            process.listeners.append(self._answering(process))
+            process.listeners.append(partial(self._answer, process.key))
         asker, other, *others = self._place_keys
         # Relayed answers arrive several times.
         self._ask(asker, QueryParams(want_ack=True, relay_factor=2), self._place_keys)
@@ -154,16 +155,15 @@ class ScriptedRun:
     def false_rumours(self) -> None:
         """A member refutes at once what is not true; what is outdated has no effect at all."""
         cluster = self._cluster
-        since = self._cluster.now
+        since = cluster.now
         member, accuser, told = self._pick(3)
         process = cluster.processes[member]
         source = cluster.processes[accuser].address
         cluster.update_tags(member, {"role": "db"})
         self._expect_within(SPREAD_SECONDS, f"all know the tag of {member}", self._all_agree)
         updates = cluster.happened(MemberEventKind.UPDATE.value, about=member)
-        running = [process.key for process in cluster.running]
         self._expect(
-            sorted(update.who for update in updates) == sorted(running),
+            sorted(update.who for update in updates) == sorted(self._running_keys),
             f"not all reported the new tag of {member} once",
         )
         incarnation = process.machine.local.incarnation
@@ -188,7 +188,7 @@ class ScriptedRun:
     def broken_links(self) -> None:
         """Nobody is suspected because a link is cut, or because only UDP is blocked."""
         cluster = self._cluster
-        since = self._cluster.now
+        since = cluster.now
         everybody = self._place_keys
         blocked, *linked = everybody
         pairs = list(zip(linked[::2], linked[1::2], strict=False))
@@ -211,7 +211,7 @@ class ScriptedRun:
         Another node starts at the address immediately, and answers there. Return who crashed.
         """
         cluster = self._cluster
-        since = self._cluster.now
+        since = cluster.now
         crashed, contact = self._pick(2)
         old = cluster.processes[crashed]
         worst = {process: process.score_max for process in cluster.running}
@@ -223,13 +223,13 @@ class ScriptedRun:
         for process in cluster.running:
             is_fine = process.score_max <= worst.get(process, 0)
             self._expect(is_fine, f"{process.key} doubts its own health because of a crash")
-        self._expect(_heard(new) == [], f"{new.key} heard events from before its time")
+        self._expect(new.user_events == [], f"{new.key} heard events from before its time")
         return crashed
 
     def move(self, crashed: str) -> None:
         """A member that crashed comes back at another address, by itself."""
         self._cluster.restart(crashed, new_address=True, rejoin=False)
-        self._expect_within(BACK_SECONDS, f"{crashed} is back", lambda: self._is_back(crashed))
+        self._expect_back(crashed)
 
     def leave(self) -> None:
         """A member that leaves has left, for all; then it comes back at another address.
@@ -237,22 +237,20 @@ class ScriptedRun:
         One node hears of it only through others.
         """
         cluster = self._cluster
-        since = self._cluster.now
+        since = cluster.now
         leaver, apart = self._pick(2)
         with cluster.cut([leaver], [apart]):
             cluster.update_tags(leaver, {"leaves": "soon"})
             self._expect_within(SPREAD_SECONDS, f"all know the tag of {leaver}", self._all_agree)
             issued = cluster.leave(leaver)
-            self._expect_within(
-                LEAVE_SECONDS, f"{leaver} has left", lambda: self._is_seen(leaver, Status.LEFT)
-            )
+            self._expect_status(leaver, Status.LEFT, within=LEAVE_SECONDS)
             self._expect_within(
                 LEAVE_SECONDS, f"the leave of {leaver} ends", lambda: issued.finished_at
             )
         cluster.run(1.0)
         self._expect_accusations(since, of=())
         cluster.restart(leaver, new_address=True)
-        self._expect_within(BACK_SECONDS, f"{leaver} is back", lambda: self._is_back(leaver))
+        self._expect_back(leaver)
 
     def forced_leaves(self) -> str:
         """A live member cannot be forced out. A failed one can, and is pruned.
@@ -273,13 +271,9 @@ class ScriptedRun:
         self._detect(crashed)
         self._detect(other)
         cluster.force_leave(by, crashed)
-        self._expect_within(
-            BACK_SECONDS, f"{crashed} has left", lambda: self._is_seen(crashed, Status.LEFT)
-        )
+        self._expect_status(crashed, Status.LEFT, within=BACK_SECONDS)
         cluster.force_leave(by, crashed, prune=True)
-        self._expect_within(
-            BACK_SECONDS, f"{crashed} is pruned", lambda: self._is_seen(crashed, Status.NONE)
-        )
+        self._expect_status(crashed, Status.NONE, within=BACK_SECONDS)
         return other
 
     def twins(self) -> None:
@@ -294,8 +288,8 @@ class ScriptedRun:
     def partition(self) -> None:
         """Two halves meet again and learn what they missed; nobody fails on its own side."""
         cluster = self._cluster
-        since = self._cluster.now
-        running = [process.key for process in cluster.running]
+        since = cluster.now
+        running = self._running_keys
         here = running[::2]
         there = running[1::2]
         with cluster.partition(here):
@@ -323,16 +317,14 @@ class ScriptedRun:
                 self._all_agree() and self._all_heard(names) and self._is_seen(leaver, Status.LEFT)
             ),
         )
-        for happening in cluster.happened(MemberEventKind.FAILED.value):
-            who = happening.who
-            about = happening.about
-            is_wrong = happening.time > since and (who in here) == (about in here)
+        for time, who, _, about in cluster.happened(FAILED):
+            is_wrong = time > since and (who in here) == (about in here)
             self._expect(not is_wrong, f"{who} saw {about} fail, on its own side of a partition")
 
     def deaf_node(self) -> None:
         """A node that hears nothing doubts its own health, accuses few, and catches up later."""
         cluster = self._cluster
-        since = self._cluster.now
+        since = cluster.now
         deaf, other = self._pick(2)
         process = cluster.processes[deaf]
         with cluster.cut([key for key in cluster.processes if key != deaf], [deaf]):
@@ -369,7 +361,7 @@ class ScriptedRun:
             f"{sleeper} drops {crashed} and {leaver}",
             lambda: all(self._is_seen(name, status) for name, status in ends.items()),
         )
-        self._expect_within(BACK_SECONDS, f"{sleeper} is back", lambda: self._is_back(sleeper))
+        self._expect_back(sleeper)
         for process in cluster.running:
             cluster.record.fail_on(checks.revivals(process, cluster.started, grace=0.0))
 
@@ -377,7 +369,7 @@ class ScriptedRun:
         """A node that was cut off is found again even if only streams get through."""
         cluster = self._cluster
         (apart,) = self._pick(1)
-        others = [process.key for process in cluster.running if process.key != apart]
+        others = [key for key in self._running_keys if key != apart]
         with (
             cluster.cut([apart], others, packets_only=True),
             cluster.cut(others, [apart], packets_only=True),
@@ -395,15 +387,13 @@ class ScriptedRun:
                 f"{apart} meets another node",
                 lambda: cluster.processes[apart].machine.table.anyone_else,
             )
-        self._expect_within(30.0, f"{apart} is back", lambda: self._is_back(apart))
+        self._expect_back(apart, 30.0)
 
     def reaping(self, failed: str) -> None:
         """A member that failed long ago is forgotten."""
         cluster = self._cluster
-        self._expect_within(
-            cluster.config.reconnect_timeout + REAP_INTERVAL,
-            f"all forget {failed}",
-            lambda: self._is_seen(failed, Status.NONE),
+        self._expect_status(
+            failed, Status.NONE, within=cluster.config.reconnect_timeout + REAP_INTERVAL
         )
         for process in cluster.running:
             is_kept = process.machine.table.get(failed) is not None
@@ -425,17 +415,10 @@ class ScriptedRun:
         packet = codec.seal([encode(rumour)], crc=False, nonce=lambda: nonce)
         self._cluster.deliver(key, packet, source)
 
-    def _send_load(self, key: str, payload: bytes) -> None:
-        self._cluster.user_event(key, "load", payload, coalesce=True)
-
-    def _answering(self, process: Process) -> Callable[[Event], None]:
-        """Return a listener with which a node answers every query with its own key."""
-
-        def heard(event: Event) -> None:
-            if isinstance(event, Query):
-                self._cluster.respond(process.key, event, process.key.encode())
-
-        return heard
+    def _answer(self, key: str, event: Event) -> None:
+        """Let a node answer every query with its own key."""
+        if isinstance(event, Query):
+            self._cluster.respond(key, event, key.encode())
 
     def _ask(self, asker: str, params: QueryParams, members: Collection[str]) -> None:
         """Ask a query; exactly these members must hear it and answer."""
@@ -459,8 +442,12 @@ class ScriptedRun:
             due = int(process.key in members)
             self._expect(times == due, f"{process.key} heard {name} {times} times, expected {due}")
 
+    @property
+    def _running_keys(self) -> list[str]:
+        return [process.key for process in self._cluster.running]
+
     def _pick(self, count: int) -> list[str]:
-        return self._rng.sample([process.key for process in self._cluster.running], count)
+        return self._rng.sample(self._running_keys, count)
 
     # What they must see.
 
@@ -471,19 +458,22 @@ class ScriptedRun:
     def _expect_within(self, limit: float, what: str, is_reached: Callable[[], object]) -> None:
         """Run until `is_reached()`; after `limit` seconds, fail with the description `what`."""
         cluster = self._cluster
-        until = self._cluster.now + limit
+        until = cluster.now + limit
         while not is_reached():
             why = cluster.disagreement or "all agree"
             self._expect(cluster.now < until, f"not within {limit:g} s: {what}; {why}")
             cluster.pass_time(limit / 50)
 
+    def _expect_back(self, name: str, within: float = BACK_SECONDS) -> None:
+        self._expect_within(within, f"{name} is back", lambda: self._is_back(name))
+
+    def _expect_status(self, name: str, status: Status, *, within: float) -> None:
+        what = f"all have the status {status.text} for {name}"
+        self._expect_within(within, what, lambda: self._is_seen(name, status))
+
     def _detect(self, crashed: str) -> None:
         """Run until all see a member as failed: soon, but not before it had time to refute."""
-        self._expect_within(
-            self._detection_limit,
-            f"{crashed} has failed",
-            lambda: self._is_seen(crashed, Status.FAILED),
-        )
+        self._expect_status(crashed, Status.FAILED, within=self._detection_limit)
         accusations = self._accusations(self._cluster.processes[crashed].ended_at)
         first_at = {
             accusation.what: accusation.time
@@ -491,7 +481,7 @@ class ScriptedRun:
             if accusation.about == crashed
         }
         self._expect(len(first_at) == 2, f"nobody reported that {crashed} has failed")
-        time_to_refute = first_at[MemberEventKind.FAILED.value] - first_at["suspects"]
+        time_to_refute = first_at[FAILED] - first_at["suspects"]
         due = checks.suspicion_timeout(self._cluster.config.gossip, len(self._place_keys))
         self._expect(
             time_to_refute > 0.99 * due,
@@ -510,7 +500,7 @@ class ScriptedRun:
         return 16 * gossip.probe_interval + timeout + 1.0
 
     def _accusations(self, since: float) -> list[Happening]:
-        kinds = ("suspects", MemberEventKind.FAILED.value)
+        kinds = ("suspects", FAILED)
         return [
             happening
             for happening in self._cluster.history
@@ -533,10 +523,6 @@ class ScriptedRun:
 
     def _all_heard(self, names: Collection[str]) -> bool:
         return all(
-            {event.name for event in _heard(process)}.issuperset(names)
+            {event.name for event in process.user_events}.issuperset(names)
             for process in self._cluster.running
         )
-
-
-def _heard(process: Process) -> list[UserEvent]:
-    return [event for _, event in process.events if isinstance(event, UserEvent)]

@@ -85,6 +85,8 @@ def play(
     is not raised.
     """
     cluster = _build(seed, nodes, loss, profile, replay)
+    config = cluster.config
+    fail_on = cluster.record.fail_on
     joined_in = agreed_in = agreed_bound = 0.0
     failure = None
     shares = Shares()
@@ -106,9 +108,7 @@ def play(
             cluster.after(rng.uniform(0, seconds), traffic.ask)
         for _ in range(0 if seed % 2 else int(seconds / SERVICES_EVERY)):
             cluster.after(rng.uniform(0, seconds), traffic.change_services)
-        cluster.run(
-            max([seconds, *(_surely_over_after(fault, cluster.config) for fault in faults)])
-        )
+        cluster.run(max([seconds, *(_surely_over_after(fault, config) for fault in faults)]))
         limit = seconds + QUIET_AFTER
         cluster.run_until(lambda: cluster.quiet_for >= QUIET_AFTER, limit=limit)
         over_at = max(_end_of_faults(cluster), began_at + (faults[-1].at if faults else 0.0))
@@ -117,20 +117,20 @@ def play(
         while fault_left := cluster.disagreement or cluster.unrest or traffic.undelivered:
             if cluster.now > deadline:
                 raise cluster.record.failure(f"{agreed_bound:.0f} s after the faults: {fault_left}")
-            cluster.pass_time(cluster.config.gossip.probe_interval)
+            cluster.pass_time(config.gossip.probe_interval)
         agreed_in = cluster.now - over_at
         # The cluster must go on agreeing.
-        cluster.run(2 * cluster.config.gossip.probe_interval)
-        cluster.record.fail_on(cluster.disagreement)
+        cluster.run(2 * config.gossip.probe_interval)
+        fail_on(cluster.disagreement)
         for island in checks.find_islands(cluster.running):
-            cluster.record.fail_on(checks.endings(island, cluster.ended()))
-        coalesced = cluster.config.coalesce_period > 0
-        grace = cluster.config.gossip.gossip_to_the_dead_time + cluster.config.coalesce_period
+            fail_on(checks.endings(island, cluster.ended()))
+        coalesced = config.coalesce_period > 0
+        grace = config.gossip.gossip_to_the_dead_time + config.coalesce_period
         for process in cluster.running:
-            cluster.record.fail_on(checks.reports(process, coalesced=coalesced))
-            cluster.record.fail_on(checks.revivals(process, cluster.started, grace=grace))
-            cluster.record.fail_on(checks.farewells(process))
-        cluster.record.fail_on(traffic.overtaken)
+            fail_on(checks.reports(process, coalesced=coalesced))
+            fail_on(checks.revivals(process, cluster.started, grace=grace))
+            fail_on(checks.farewells(process))
+        fail_on(traffic.overtaken)
         _count_judged(cluster, traffic, shares)
         _check_service(cluster, traffic, shares)
     except CheckFailed as failed:

@@ -5,6 +5,7 @@ The interpreter passes the nodes' effects on streams to `Streams`, which schedul
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import TypeAlias
 
 from serfd.protocol.effects import Address, StreamId
@@ -29,21 +30,17 @@ Input: TypeAlias = Callable[..., None]
 inputs."""
 
 
+@dataclass(eq=False, repr=False)
 class Streams:
     """All connections of a cluster; the segments of a stream arrive in order or not at all."""
 
-    def __init__(
-        self,
-        agenda: Agenda,
-        network: Network,
-        listeners: Mapping[Address, Process],
-        give: Input,
-    ) -> None:
-        """`listeners`: the last process at each address, ended or not."""
-        self._agenda = agenda
-        self._network = network
-        self._listeners = listeners
-        self._give_input = give
+    agenda: Agenda
+    network: Network
+    listeners: Mapping[Address, Process]
+    """The last process at each address, ended or not."""
+    give_input: Input
+
+    def __post_init__(self) -> None:
         self._opened = 0
         self.refusals: Counter[str] = Counter()
         """By the caller's key, how many attempts were refused because nothing listened."""
@@ -90,19 +87,19 @@ class Streams:
         """Send a SYN, and again if it or its answer is lost, until one side gives up."""
         if not socket.is_open or tries > TRIES_MAX:
             return
-        target = self._listeners.get(to)
+        target = self.listeners.get(to)
         if target is None or not self._get_through(socket.process, target):
-            self._agenda.after(SYN_RETRANSMIT * 2**tries, self._send_syn, socket, to, tries + 1)
+            self.agenda.after(SYN_RETRANSMIT * 2**tries, self._send_syn, socket, to, tries + 1)
             return
-        delay = self._network.segment_delay(socket.process.key, target.key, self._agenda.now)
-        self._agenda.after(delay, self._syn_arrived, socket, to)
+        delay = self._delay(socket.process, target)
+        self.agenda.after(delay, self._syn_arrived, socket, to)
 
     def _syn_arrived(self, caller: Socket, to: Address) -> None:
         """Accept the connection, or refuse it if the process has ended."""
-        target = self._listeners[to]
-        delay = self._network.segment_delay(target.key, caller.process.key, self._agenda.now)
+        target = self.listeners[to]
+        delay = self._delay(target, caller.process)
         if not target.is_running:
-            self._agenda.after(delay, self._refused, caller, to)
+            self.agenda.after(delay, self._refused, caller, to)
             return
         accepted = Socket(target, None)
         accepted.peer = caller
@@ -110,16 +107,16 @@ class Streams:
         accepted.is_connected = True
         self._opened += 1
         peer = Address(caller.process.address.host, PORTS_FROM + self._opened % PORTS)
-        self._give_input(target, self._accept, accepted, peer)
-        self._agenda.after(delay, self._connected, caller)
+        self.give_input(target, self._accept, accepted, peer)
+        self.agenda.after(delay, self._connected, caller)
 
     def _refused(self, caller: Socket, to: Address) -> None:
         self.refusals[caller.process.key] += 1
         text = f"dial tcp {to}: connect: connection refused"
-        self._give_input(caller.process, self._ended, caller, text)
+        self.give_input(caller.process, self._ended, caller, text)
 
     def _accept(self, process: Process, socket: Socket, peer: Address) -> None:
-        socket.stream = process.node.stream_opened(self._agenda.now, peer)
+        socket.stream = process.node.stream_opened(self.agenda.now, peer)
         process.sockets[socket.stream] = socket
 
     def _connected(self, caller: Socket) -> None:
@@ -134,17 +131,15 @@ class Streams:
 
     def _transmit(self, socket: Socket, segment: bytes | Ending) -> None:
         assert socket.peer is not None, "only a connected socket transmits"
-        delay = self._network.segment_delay(
-            socket.process.key, socket.peer.process.key, self._agenda.now
-        )
-        socket.last_arrival_at = max(socket.last_arrival_at, self._agenda.now + delay)
-        self._agenda.push(socket.last_arrival_at, self._deliver, socket, segment, 0)
+        delay = self._delay(socket.process, socket.peer.process)
+        socket.last_arrival_at = max(socket.last_arrival_at, self.agenda.now + delay)
+        self.agenda.push(socket.last_arrival_at, self._deliver, socket, segment, 0)
 
     def _deliver(self, socket: Socket, segment: bytes | Ending, tries: int) -> None:
         """Pass a segment to the peer; while the link is cut, retry with growing pauses."""
         peer = socket.peer
         assert peer is not None
-        now = self._agenda.now
+        now = self.agenda.now
         if not peer.is_open:
             return
         if now >= socket.held_until and not self._get_through(socket.process, peer.process):
@@ -155,31 +150,34 @@ class Streams:
             tries += 1
         if now < socket.held_until:
             socket.last_arrival_at = max(socket.last_arrival_at, socket.held_until)
-            self._agenda.push(socket.held_until, self._deliver, socket, segment, tries)
+            self.agenda.push(socket.held_until, self._deliver, socket, segment, tries)
         elif isinstance(segment, bytes):
-            self._give_input(peer.process, self._received, peer, segment)
+            self.give_input(peer.process, self._received, peer, segment)
         else:
-            self._give_input(peer.process, self._ended, peer, segment[0])
+            self.give_input(peer.process, self._ended, peer, segment[0])
 
     def _received(self, process: Process, socket: Socket, segment: bytes) -> None:
         if socket.is_open:
             assert socket.stream is not None
-            process.node.stream_received(self._agenda.now, socket.stream, segment)
+            process.node.stream_received(self.agenda.now, socket.stream, segment)
 
     def _ended(self, process: Process, socket: Socket, error: str | None) -> None:
         if socket.is_open:
             assert socket.stream is not None
             self._forget(socket)
-            process.node.stream_closed(self._agenda.now, socket.stream, error)
+            process.node.stream_closed(self.agenda.now, socket.stream, error)
 
     # Steps.
 
     def _get_through(self, one: Process, other: Process) -> bool:
         """Whether a segment gets from one process to the other, and its acknowledgement back."""
-        passes = self._network.passes
+        passes = self.network.passes
         return passes(one.key, other.key, by_stream=True) and passes(
             other.key, one.key, by_stream=True
         )
+
+    def _delay(self, source: Process, target: Process) -> float:
+        return self.network.segment_delay(source.key, target.key, self.agenda.now)
 
     def _forget(self, socket: Socket) -> None:
         socket.is_open = False

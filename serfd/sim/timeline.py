@@ -1,12 +1,12 @@
 """The history of a run for people: one line for an event that many nodes saw."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from math import inf
 
 from serfd.events import MemberEventKind
-from serfd.sim.process import MET, STARTS, Happening
+from serfd.sim.process import FAILED, MET, STARTS, Happening
 from serfd.sim.truth import Truth
 
 GAP = 5.0
@@ -16,13 +16,13 @@ _SEEN_BY_MANY = {
     "suspects": "is suspected",
     "clears": "is no longer suspected",
     MemberEventKind.JOIN.value: "is alive",
-    MemberEventKind.FAILED.value: "has failed",
+    FAILED: "has failed",
     MemberEventKind.LEAVE.value: "has left",
     MemberEventKind.UPDATE.value: "has new tags",
     MemberEventKind.REAP.value: "is forgotten",
 }
 """The kinds of history entries that are merged into episodes, each with its wording."""
-_ACCUSATIONS = {"suspects": "suspicion", MemberEventKind.FAILED.value: "failure"}
+_ACCUSATIONS = {"suspects": "suspicion", FAILED: "failure"}
 
 
 @dataclass(slots=True)
@@ -42,9 +42,9 @@ class Timeline:
 
     lines: list[tuple[float, str]] = field(default_factory=list)
     refutations: int = 0
-    accusations: dict[str, int] = field(default_factory=dict)
+    accusations: Counter[str] = field(default_factory=Counter)
     """How many suspicions and failures there were; one that many nodes saw counts once."""
-    wrong: dict[str, int] = field(default_factory=dict)
+    wrong: Counter[str] = field(default_factory=Counter)
     """How many of them were about healthy members."""
     _open_episodes: dict[tuple[str, str], Episode] = field(default_factory=dict)
     """The episodes that may get further reports, by the kind of event and the member."""
@@ -101,8 +101,8 @@ class Timeline:
             line += f"; {len(episode.seen_by)} say so by {episode.last_report_at:.3f}"
         kind = _ACCUSATIONS.get(what)
         if kind is not None:
-            self.accusations[kind] = self.accusations.get(kind, 0) + 1
+            self.accusations[kind] += 1
             if not episode.excuse:
-                self.wrong[kind] = self.wrong.get(kind, 0) + 1
+                self.wrong[kind] += 1
             line += f" ({episode.excuse})" if episode.excuse else " (WRONGLY)"
         self.lines.append((time, line))

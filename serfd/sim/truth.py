@@ -6,7 +6,6 @@
 from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
-from itertools import permutations
 from math import inf
 
 from serfd.sim.faults import Kind
@@ -106,14 +105,6 @@ class Truth:
             if member in spell.who if spell.kind in DOWN else spell.separates(reporter, member):
                 return spell
         return None
-
-    def count_excuses(self, shares: "Shares", keys: Collection[str], times: Iterable[int]) -> None:
-        """Record in `shares` how much the check for false failures was able to judge."""
-        # Each ordered pair of running places among `keys` is one case at each time. It is exempt if
-        # a fault would have excused the first for declaring the second failed.
-        for now in times:
-            for pair in permutations(set(keys) - self.ailing(now, now, DOWN), 2):
-                shares.judges("no false failure, by pair and second", not self.excuse(*pair, now))
 
 
 @dataclass(slots=True)

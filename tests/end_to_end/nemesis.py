@@ -39,7 +39,7 @@ from tests.end_to_end.lossy_links import LossyLinks
 from tests.end_to_end.processes import SERFD, AgentProcess, toml, until
 from tests.end_to_end.processes import Kind as Program
 from tests.programs import require
-from tests.sweep.audits import Audit, Complaint
+from tests.sweep.audits import Audit, Complaint, count_excuses
 
 PROGRAMS: dict[Program, int] = {"serfd": 5, "serf": 3}
 """How many agents run each program."""
@@ -481,7 +481,7 @@ def run(folder: Path, seconds: float, seed: int) -> Report:
     shares, begin = audit.shares, round(nemesis.began_at)
     deliveries, unaccounted = nemesis.account(shares)
     faults += nemesis.balancers.audit(audit)
-    audit.truth.count_excuses(shares, nemesis.nodes, range(begin, begin + int(seconds)))
+    count_excuses(audit.truth, shares, nemesis.nodes, range(begin, begin + int(seconds)))
     faults += [Complaint(0.0, f"too few cases were judged: {check}") for check in shares.too_low]
     timeline = nemesis.timeline()
     (folder / "timeline.txt").write_text("".join(f"{t:8.1f} {x}\n" for t, x in timeline.lines))

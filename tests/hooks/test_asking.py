@@ -92,7 +92,7 @@ def test_a_member_without_the_plugin_or_the_topic_is_absent(adders):
 def test_a_member_that_acks_a_question_like_any_ping_is_too_old(adders):
     cluster, n1, _ = adders
     old = memberlist(cluster, "n3")
-    old.questions.received = old._prober.answer_ping
+    old.questions.received = old.prober.answer_ping
     assert ask(cluster, n1, "n3") == (NoAnswer.TOO_OLD, 0)
 
 

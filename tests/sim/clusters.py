@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from serfd.config.settings import PROFILES, Config
+from serfd.config.settings import PROFILES, Config, GossipConfig
+from serfd.sim.checks import spreading_bound, suspicion_timeout
 from serfd.sim.cluster import Cluster
 
 
@@ -27,3 +28,15 @@ def agreed(cluster: Cluster, limit: float) -> float:
 def seeds(first: int, *others: int) -> list[Any]:
     """Seeds to parametrize a test with: the first in `make test`, others in `make test-series`."""
     return [first, *(pytest.param(seed, marks=pytest.mark.series) for seed in others)]
+
+
+def usual_detection_bound(gossip: GossipConfig, members: int) -> float:
+    """Return a bound that almost always holds in a healthy cluster that loses no packets.
+
+    In each probe interval, every other node probes the crashed one with a probability of one in
+    `members`: the probability that not enough of them did so in 25 intervals is below 10⁻⁷. Their
+    accusations reduce the timeout to its minimum, and gossip spreads the result.
+    """
+    intervals = min(25, 2 * (members + 2)) + 1
+    timeout = suspicion_timeout(gossip, members)
+    return intervals * gossip.probe_interval + timeout + spreading_bound(gossip, members)

@@ -171,7 +171,7 @@ def test_a_node_that_was_down_while_the_key_changed_rejoins_with_any_key_in_use(
     cluster.run(seconds=90)
     assert agreed(cluster, limit=1.0) == 0.0
     assert suspected(cluster) == {"member-3"}
-    primary = cluster.processes["member-3"].node.layer.keyring_queries._keyring.primary
+    primary = cluster.processes["member-3"].node.layer.keyring_queries.keyring.primary
     assert primary == (NEW if removed else OLD)
 
 

@@ -13,7 +13,7 @@ from serfd.protocol.wire.sealing import Keyring
 from serfd.protocol.wire.swim_messages import Ping, encode
 from serfd.sim import checks
 from serfd.sim.process import Happening, IssuedCommand
-from tests.sim.clusters import make
+from tests.sim.clusters import make, usual_detection_bound
 
 LAN = PROFILES["lan"]
 
@@ -40,7 +40,7 @@ def test_the_detection_bound(profile: str, members: int, score: int, seconds: fl
 def test_the_usual_detection_bound_does_not_grow_with_the_cluster(
     members: int, seconds: float
 ) -> None:
-    assert checks.usual_detection_bound(LAN, members) == pytest.approx(seconds)
+    assert usual_detection_bound(LAN, members) == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize(("members", "seconds"), [(1, 30), (32, 30), (33, 60), (64, 60), (65, 90)])

@@ -7,10 +7,9 @@ from functools import partial
 import pytest
 
 from serfd.events import Query, Status, UserEvent
-from serfd.sim import checks
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import IssuedCommand
-from tests.sim.clusters import agreed, make, seeds
+from tests.sim.clusters import agreed, make, seeds, usual_detection_bound
 
 pytestmark = pytest.mark.slow
 
@@ -61,7 +60,7 @@ def test_during_a_flood_of_events_a_crash_and_a_join_are_noticed_as_usual(seed: 
     flood = Flood(cluster, "n0")
     cluster.run(seconds=1)
     cluster.kill("n6")
-    usual = checks.usual_detection_bound(cluster.config.gossip, 8)
+    usual = usual_detection_bound(cluster.config.gossip, 8)
     cluster.run_until(lambda: cluster.statuses("n6") == {Status.FAILED}, usual)
     cluster.start("new")
     cluster.join("new", "n3")

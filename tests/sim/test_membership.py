@@ -8,9 +8,8 @@ from serfd.events import Status
 from serfd.protocol.serf.joins import Joined
 from serfd.protocol.wire.push_pull_state import PushPullState
 from serfd.protocol.wire.serf_messages import encode
-from serfd.sim import checks
 from serfd.sim.cluster import Cluster
-from tests.sim.clusters import agreed, make, seeds
+from tests.sim.clusters import agreed, make, seeds, usual_detection_bound
 
 ALIVE, LEAVING, LEFT, FAILED, NONE = (
     {Status.ALIVE}, {Status.LEAVING}, {Status.LEFT}, {Status.FAILED}, {Status.NONE},
@@ -52,7 +51,7 @@ def test_two_hundred_nodes_meet_and_notice_one_that_crashes() -> None:
         cluster.run(seconds=0.5)
     cluster.run_until(cluster.all_list_all, limit=10.0, every=0.5)
     cluster.kill("n77")
-    limit = checks.usual_detection_bound(cluster.config.gossip, 200)
+    limit = usual_detection_bound(cluster.config.gossip, 200)
     cluster.run_until(lambda: cluster.statuses("n77") == FAILED, limit, every=0.5)
     assert failed_members(cluster) == {"n77"}
 
@@ -81,7 +80,7 @@ def test_a_crashed_node_has_failed_for_all_within_the_usual_bound(size: int, see
     cluster = make(size, seed)
     cluster.run(seconds=seed)
     cluster.kill("n1")
-    limit = checks.usual_detection_bound(cluster.config.gossip, size)
+    limit = usual_detection_bound(cluster.config.gossip, size)
     cluster.run_until(lambda: cluster.statuses("n1") == FAILED, limit)
     cluster.run(seconds=20)
     assert failed_members(cluster) == {"n1"}

@@ -31,15 +31,13 @@ def served(cluster):
 
 def only_acks(process):
     """Let a node treat fetches as Serf does."""
-    exchanges = process.machine._exchanges
-    exchanges._answer_fetch = lambda it, _: exchanges._write(
-        it.stream, encode(Ack(0)), calling=False
-    )
+    exchanges = process.machine.exchanges
+    exchanges._answer_fetch = lambda it, _: exchanges._write(it, encode(Ack(0)))
     process.node.layer.services.fetches._due = lambda: None
 
 
 def hangs_up(process, monkeypatch):
-    monkeypatch.setattr(process.machine._exchanges, "_answer_fetch", lambda *_: None)
+    monkeypatch.setattr(process.machine.exchanges, "_answer_fetch", lambda *_: None)
 
 
 def newcomer(cluster, via="n0"):

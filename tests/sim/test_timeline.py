@@ -74,6 +74,7 @@ def test_the_command_prints_a_line_for_each_of_many_seeds(
 
 @pytest.mark.slow
 def test_a_failing_seed_prints_the_command_that_repeats_it_with_the_faults_that_it_needs(
+    monkeypatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     culprit = play(1, nodes=3, seconds=15).faults[1]
@@ -83,14 +84,15 @@ def test_a_failing_seed_prints_the_command_that_repeats_it_with_the_faults_that_
         failure = CheckFailed("n1 is wrong") if culprit in outcome.faults else None
         return dataclasses.replace(outcome, failure=failure)
 
+    monkeypatch.setattr("serfd.sim.__main__.play", failing)
     arguments = ["--nodes", "3", "--seconds", "15", "--loss", "0.1", "--profile", "local"]
     again = "python -m serfd.sim --nodes 3 --seed 1 --seconds 15 --loss 0.1 --profile local"
-    assert main([*arguments, "--seeds", "1"], play=failing) == 1
+    assert main([*arguments, "--seeds", "1"]) == 1
     assert capsys.readouterr().out.splitlines()[:2] == [
         "seed 1 FAILED: n1 is wrong",
         f"  again: {again} --only 1",
     ]
-    assert main([*arguments, "--seed", "1"], play=failing) == 1
+    assert main([*arguments, "--seed", "1"]) == 1
     assert capsys.readouterr().out.splitlines()[-2:] == [
         "FAILED: n1 is wrong",
         f"again: {again} --log",

@@ -4,7 +4,7 @@ No audit asks a node for its opinion. Each yields complaints, and counts what it
 """
 
 from dataclasses import dataclass
-from itertools import combinations
+from itertools import combinations, permutations
 from math import inf
 from typing import NamedTuple
 
@@ -249,3 +249,12 @@ def without(whole, holes):
         parts.append((since, min(start, until)))
         since = max(since, end)
     return [(start, end) for start, end in [*parts, (since, until)] if start < end]
+
+
+def count_excuses(truth, shares, keys, times):
+    """Record in `shares` how much the check for false failures was able to judge."""
+    # Each ordered pair of running places among `keys` is one case at each time. It is exempt if
+    # a fault would have excused the first for declaring the second failed.
+    for now in times:
+        for pair in permutations(set(keys) - truth.ailing(now, now, DOWN), 2):
+            shares.judges("no false failure, by pair and second", not truth.excuse(*pair, now))

@@ -5,7 +5,7 @@ import pytest
 from serfd.sim.process import Happening
 from serfd.sim.truth import Shares, Truth
 from tests.end_to_end.deliveries import account
-from tests.sweep.audits import Audit, Span
+from tests.sweep.audits import Audit, Span, count_excuses
 
 ABC = ["a", "b", "c"]
 
@@ -168,7 +168,7 @@ def test_an_event_that_is_removed_from_a_ledger_is_noticed(history, is_wrong):
 
 def test_a_check_that_judges_less_than_half_fails():
     shares = Shares()
-    truth((0, "a", "is deaf")).count_excuses(shares, ABC, range(10))
+    count_excuses(truth((0, "a", "is deaf")), shares, ABC, range(10))
     assert (shares.judged.total(), shares.cases.total(), len(shares.too_low)) == (20, 60, 1)
-    truth().count_excuses(shares, ABC, range(4))
+    count_excuses(truth(), shares, ABC, range(4))
     assert not shares.too_low

@@ -7,6 +7,7 @@ address at which it lists the asker. That tests the opposite direction.
 """
 
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from enum import Enum, auto
 from functools import partial
 from typing import Annotated, NamedTuple
@@ -96,38 +97,31 @@ Listener = Callable[[Heard | Facts | str], None]
 """A string says why a stream has failed."""
 
 
+@dataclass(eq=False, repr=False)
 class Examiner:
     """Sends this node's test pings, and answers those of others."""
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        *,
-        acks: AwaitedAcks,
-        prober: Prober,
-        exchanges: Exchanges,
-        sender: Sender,
-        overhead: int,
-        find_member: Callable[[str], Peer | None],
-    ) -> None:
-        """Failed members need a call back most, so `find_member` must find those too."""
-        self._context = context
-        self._config = config
-        self._prober = prober
-        self._exchanges = exchanges
-        self._sender = sender
-        self._packet_overhead = overhead
-        self._find_member = find_member
+    context: Context
+    config: GossipConfig
+    _: KW_ONLY
+    acks: AwaitedAcks
+    prober: Prober
+    exchanges: Exchanges
+    sender: Sender
+    packet_overhead: int
+    find_member: Callable[[str], Peer | None]
+    """Must also find failed members, which need a call back most."""
+
+    def __post_init__(self) -> None:
         self._call_back_budget = Bucket(CALLS_RATE, CALLS_BURST)
-        self._awaited = acks.open_pings("test pings", AWAITED_MAX, self._acked)
+        self._awaited = self.acks.open_pings("test pings", AWAITED_MAX, self._acked)
 
     def send(self, test_ping: TestPing, listener: Listener) -> None:
         """Send a ping once; a `Notify` calls `listener` with all that comes of it."""
         seq = self._awaited.open(listener, ROUND_TRIP_MAX)
         # This ping names this node's advertised address, to which a member sends its ack. The ping
         # for `Way.UDP` names no sender, so its ack goes to the source of the packet.
-        ping = self._prober.ping_message(seq, test_ping.name)
+        ping = self.prober.ping_message(seq, test_ping.name)
         match test_ping.way:
             case Way.UDP:
                 ping = (
@@ -135,57 +129,57 @@ class Examiner:
                     if test_ping.size
                     else Ping(seq, test_ping.name)
                 )
-                self._sender.send((encode(ping),), test_ping.to)
+                self.sender.send((encode(ping),), test_ping.to)
             case Way.UDP_ADVERTISED:
-                self._sender.send((encode(ping),), test_ping.to)
+                self.sender.send((encode(ping),), test_ping.to)
             case Way.TCP | Way.TCP_LARGE | Way.QUESTION:
                 if test_ping.way is Way.QUESTION:
                     ping = ping._replace(exam=_QUESTION)
                 elif test_ping.way is Way.TCP_LARGE:  # random, or compression would shrink it
-                    ping = ping._replace(exam=self._context.rng.randbytes(STREAM_PADDING))
+                    ping = ping._replace(exam=self.context.rng.randbytes(STREAM_PADDING))
                 purpose = StreamTest(ping, partial(self._stream_over, seq))
-                self._exchanges.test(test_ping.to, purpose, STREAM_TIMEOUT)
+                self.exchanges.test(test_ping.to, purpose, STREAM_TIMEOUT)
 
     def echo(self, ping: Ping, source: Address, packet_size: int) -> None:
         """Answer a padded ping with an ack of the same size, unless it came compressed."""
         # Padding that is longer than its packet was compressed. Returning it would let a small
         # packet cause a large answer.
-        if len(ping.exam) < packet_size and self._prober.may_answer(source):
+        if len(ping.exam) < packet_size and self.prober.may_answer(source):
             ack = Ack(ping.seq, bytes(len(ping.exam) + _ACK_SHORTER_BY))
-            self._sender.send((encode(ack),), source)
+            self.sender.send((encode(ack),), source)
 
     def stream_pinged(self, ping: Ping, source: Address) -> bytes:
         """Return the payload of the ack, and call back if the ping asks for that."""
         self._heard_on_stream(ping.seq, Heard.STREAM_PING)
         if ping.exam != _QUESTION:
             return ping.exam[:STREAM_PADDING]
-        settings = structs.asdict(self._config)
-        facts = Facts(self._context.time.date(), settings, source.host, self._call_back(ping))
+        settings = structs.asdict(self.config)
+        facts = Facts(self.context.time.date(), settings, source.host, self._call_back(ping))
         return msgpack.encode(facts, enc_hook=float)
 
     def _acked(self, listener: Listener, _: Ack) -> None:
-        self._context.notify(listener, Heard.PACKET)
+        self.context.notify(listener, Heard.PACKET)
 
     def _heard_on_stream(self, seq: int, what: Heard | Facts | str) -> None:
         if seq in self._awaited:
-            self._context.notify(self._awaited[seq], what)
+            self.context.notify(self._awaited[seq], what)
 
     def _call_back(self, ping: Ping) -> bool:
         """Call the asker back if it is a member and the rate allows it; return whether it did."""
-        peer = self._find_member(ping.source_node)
+        peer = self.find_member(ping.source_node)
         if peer is None or not lives_at(peer, ping.source_addr, ping.source_port):
             return False
-        if not self._call_back_budget.take(self._context.time.now):
+        if not self._call_back_budget.take(self.context.time.now):
             return False
         for _ in range(CALL_PACKETS):
-            self._sender.send((encode(Ack(ping.seq)),), peer.address)
+            self.sender.send((encode(Ack(ping.seq)),), peer.address)
         call = StreamTest(Ping(ping.seq, peer.name), lambda _: None)
-        self._exchanges.test(peer.address, call, STREAM_TIMEOUT)
+        self.exchanges.test(peer.address, call, STREAM_TIMEOUT)
         return True
 
     def _padded(self, seq: int, size: int) -> Ping:
         """Return a ping that makes a datagram of `size` bytes, or the smallest padded one."""
-        least = len(encode(Ping(seq, "", exam=bytes(_PADDING_MIN)))) + self._packet_overhead
+        least = len(encode(Ping(seq, "", exam=bytes(_PADDING_MIN)))) + self.packet_overhead
         return Ping(seq, "", exam=bytes(_PADDING_MIN + max(0, size - least)))
 
     def _stream_over(self, seq: int, outcome: Ack | str) -> None:

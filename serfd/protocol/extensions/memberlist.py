@@ -35,39 +35,38 @@ class FullMemberlist(Memberlist):
             context,
             table,
             acks=acks,
-            prober=self._prober,
-            sender=self._sender,
-            dropped=self._dropped,
+            prober=self.prober,
+            sender=self.sender,
             symptoms=self.symptoms,
             find_member=delegate.listed_member,
             message_max=self.outbox.message_max,
         )
         self.questions = Questions(
-            context, table, acks=acks, pacing=self.pacing, prober=self._prober, sender=self._sender
+            context, table, acks=acks, pacing=self.pacing, prober=self.prober, sender=self.sender
         )
         losses = Losses(context, table, config.probe_interval)
-        recap = Recap(context, table, outbox=self.outbox, sender=self._sender)
+        recap = Recap(context, table, outbox=self.outbox, sender=self.sender)
         self.watcher = Watcher(
             context,
             table,
             acks=acks,
-            prober=self._prober,
-            sender=self._sender,
-            rumours=self._rumours,
+            prober=self.prober,
+            sender=self.sender,
+            rumours=self.rumours,
             losses=losses,
             recap=recap,
             lag=self.lag,
             zone=zone,
         )
-        self.heartbeats = Heartbeats(context, table, sender=self._sender, losses=losses, zone=zone)
+        self.heartbeats = Heartbeats(context, table, sender=self.sender, losses=losses, zone=zone)
         self.examiner = Examiner(
             context,
             config,
             acks=acks,
-            prober=self._prober,
-            exchanges=self._exchanges,
-            sender=self._sender,
-            overhead=self._codec.overhead,
+            prober=self.prober,
+            exchanges=self.exchanges,
+            sender=self.sender,
+            packet_overhead=self.outbox.seal_overhead,
             find_member=delegate.listed_member,
         )
 
@@ -104,13 +103,13 @@ class FullMemberlist(Memberlist):
         try:
             self.questions.received(ping, source)
         except WireError as error:
-            self.drop("message", source, error)
+            self.symptoms.drop("message", source, error)
 
     def _ballot(self, ping: Ping, source: Address) -> None:
         try:
             self.votes.answer(ping, source)
         except WireError as error:
-            self.drop("message", source, error)
+            self.symptoms.drop("message", source, error)
         # A ballot, like a plain ping, shows that its sender takes this node for a member.
         if ping.node == self.local.name:
             self.contact.pinged_by(ping.source_node, source)
@@ -123,10 +122,10 @@ class FullMemberlist(Memberlist):
         try:
             message = watch_messages.decode(ping.watch)
         except WireError as error:
-            self.drop("message", source, error)
+            self.symptoms.drop("message", source, error)
             return
         # One packet gets at most one answer, and this call uses that up.
-        if not self._prober.may_answer(source):
+        if not self.prober.may_answer(source):
             return
         if parts := watch_messages.unknown_parts(ping.watch):
             self.symptoms.sent_unknown(peer.name, parts)

@@ -5,6 +5,7 @@ in its ack. A member without that plugin sends an empty answer. Serf ignores the
 ordinary ack, which tells it from a member that is cut off.
 """
 
+from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
 from msgspec import MsgspecError, msgpack
@@ -19,7 +20,7 @@ from serfd.protocol.gossip.prober import Prober
 from serfd.protocol.gossip.questions import Answered, Question, Questioner
 from serfd.protocol.gossip.sender import Sender
 from serfd.protocol.wire.gomsgpack import as_bytes
-from serfd.protocol.wire.swim_messages import Ack, Alive, Ping, encode
+from serfd.protocol.wire.swim_messages import Ack, Ping, encode
 
 QUESTIONS_MAX = 4096
 """Answers that a node waits for; beyond that, it forgets the oldest question."""
@@ -38,27 +39,22 @@ class _OpenQuestion(NamedTuple):
     answered: Answered | None  # None: the answer goes to the topic's `Questioner`
 
 
+@dataclass(eq=False, repr=False)
 class Questions:
     """Carries questions and answers; each is sent once, and may get lost."""
 
-    def __init__(
-        self,
-        context: Context,
-        table: MemberTable,
-        *,
-        acks: AwaitedAcks,
-        pacing: Pacing,
-        prober: Prober,
-        sender: Sender,
-    ) -> None:
-        self._context = context
-        self._table = table
-        self._pacing = pacing
-        self._prober = prober
-        self._sender = sender
+    context: Context
+    table: MemberTable
+    _: KW_ONLY
+    acks: AwaitedAcks
+    pacing: Pacing
+    prober: Prober
+    sender: Sender
+
+    def __post_init__(self) -> None:
         self._questioners: dict[bytes, Questioner] = {}
         self._starting_plugins: set[bytes] = set()
-        self._open = acks.open_pings("questions", QUESTIONS_MAX, self._acked)
+        self._open = self.acks.open_pings("questions", QUESTIONS_MAX, self._acked)
 
     def follow(self, plugin: str, questioner: Questioner | None) -> None:
         """Pass on a plugin's questions and answers from now on; with None, no longer."""
@@ -91,38 +87,37 @@ class Questions:
         After `timeout` seconds, if given, the question may be forgotten. One that `is_paced`
         measures the round trip, and is remembered for as long as `Pacing` may extend its deadline.
         """
-        if (peer := self._table.get(question.member)) is None:
+        if (peer := self.table.get(question.member)) is None:
             return
         topic = as_bytes(plugin)
-        me = self._table.local
+        me = self.table.local
         if is_paced and timeout is not None:
-            timeout += self._pacing.allowance_max
+            timeout += self.pacing.allowance_max
         seq = self._open.open(_OpenQuestion(topic, question, answered), timeout)
         if peer.name == me.name:
             self._deliver(topic, Question(me.name, question.payload, seq))
             return
         if is_paced:
-            self._pacing.sent(seq, peer)
+            self.pacing.sent(seq, peer)
         field = _VERSION + msgpack.encode((topic, question.payload))
-        parts = [encode(self._prober.ping_message(seq, peer.name)._replace(question=field))]
+        parts = [encode(self.prober.ping_message(seq, peer.name)._replace(question=field))]
         # The `Alive` goes first, so that the member has this node's latest tags.
-        if question.with_alive and not self._table.leaving:
-            alive = Alive(me.incarnation, me.name, me.addr, me.port, me.meta, me.versions)
-            parts.insert(0, encode(alive))
-        self._sender.send(tuple(parts), peer.address)
+        if question.with_alive and not self.table.leaving:
+            parts.insert(0, encode(me.as_alive()))
+        self.sender.send(tuple(parts), peer.address)
 
     def answer(self, question: Question, answer: bytes) -> None:
         """Answer a question that has arrived."""
         ack = Ack(question.seq, _VERSION + answer)
-        if question.member == self._table.local.name:
+        if question.member == self.table.local.name:
             if ack.seq in self._open:
                 self._acked(self._open[ack.seq], ack)
-        elif (peer := self._table.get(question.member)) is not None:
-            self._sender.send((encode(ack),), peer.address)
+        elif (peer := self.table.get(question.member)) is not None:
+            self.sender.send((encode(ack),), peer.address)
 
     def received(self, ping: Ping, source: Address) -> None:
         """A ping has a question; it is ignored unless it is a member's. Raises WireError."""
-        if (peer := self._prober.member_to_answer(ping, source)) is None:
+        if (peer := self.prober.member_to_answer(ping, source)) is None:
             return
         try:
             topic, payload = msgpack.decode(_content(ping.question), type=tuple[bytes, bytes])
@@ -133,7 +128,7 @@ class Questions:
     def _deliver(self, topic: bytes, question: Question) -> None:
         """Pass a question to its plugin, or send the empty answer if this node lacks that."""
         if (questioner := self._questioners.get(topic)) is not None:
-            self._context.notify(questioner.asked, question)
+            self.context.notify(questioner.asked, question)
         # A plugin's topic is its name, alone or followed by a space and more.
         elif not any((topic + b" ").startswith(name + b" ") for name in self._starting_plugins):
             self.answer(question, b"")
@@ -146,7 +141,7 @@ class Questions:
         answer = _content(ack.payload) if ack.payload.startswith(_VERSION[:1]) else None
         if answered is None and topic in self._questioners:
             answered = self._questioners[topic].answered
-        self._context.notify(answered, question, answer)
+        self.context.notify(answered, question, answer)
 
 
 def _content(field: bytes) -> bytes:

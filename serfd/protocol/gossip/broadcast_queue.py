@@ -8,6 +8,7 @@ packet.
 import math
 from bisect import bisect_left, insort
 from collections.abc import Hashable
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple, TypeAlias
 
@@ -44,23 +45,19 @@ class Target(NamedTuple):
     """The number of members that can get packets."""
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class Broadcast:
     """One message that is being spread."""
 
-    __slots__ = ("came_from", "handle", "message", "name", "sent_to", "sort_key", "transmits")
-
-    def __init__(
-        self, message: bytes, sort_key: _SortKey, name: str | None, handle: Hashable | None
-    ) -> None:
-        self.message = message
-        self.sort_key = sort_key
-        self.name = name
-        self.handle = handle
-        self.transmits = 0
-        self.came_from = _NOBODY
-        """Members that have sent it, at most `TRACKED_MAX`: they need not get it."""
-        self.sent_to = _NOBODY
-        """The members that have got it since the last time that all had it."""
+    message: bytes
+    sort_key: _SortKey
+    name: str | None
+    handle: Hashable | None
+    transmits: int = 0
+    came_from: frozenset[Address] = _NOBODY
+    """Members that have sent it, at most `TRACKED_MAX`: they need not get it."""
+    sent_to: frozenset[Address] = _NOBODY
+    """The members that have got it since the last time that all had it."""
 
     def is_for(self, target: Target) -> bool:
         """Whether the target may get it: no member gets it again while others have not got it."""

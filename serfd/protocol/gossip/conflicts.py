@@ -15,7 +15,10 @@ that is alone has nobody to decide, so it keeps pinging this namesake, to report
 """
 
 import math
+from dataclasses import KW_ONLY, dataclass
 from typing import Protocol
+
+from msgspec import Struct
 
 from serfd.base.bounded import BoundedMap
 from serfd.base.limits import Backoff
@@ -31,7 +34,7 @@ from serfd.protocol.wire.swim_messages import Ack, Alive, Dead, encode
 
 CONFLICTS_MAX = 1024
 """Names with a second claimant that are remembered at the same time."""
-REST = 10.0
+CLAIM_BACKOFF = 10.0
 """Seconds after the holder's answer until the same name can be claimed again."""
 NAMESAKE_INTERVAL = 1.0
 """Seconds between two pings of a lone node to its namesake."""
@@ -39,36 +42,23 @@ NAMESAKE_PINGS = 5
 """Unanswered pings in a row after which a namesake counts as gone."""
 
 
-class NameConflict:
+class NameConflict(Struct, eq=False):
     """One member's name that is claimed from a second address."""
 
-    __slots__ = (
-        "began_at",
-        "claimable_at",
-        "claimant_seq",
-        "death_notice",
-        "holder_deadline",
-        "holder_pings",
-        "holder_seq",
-        "is_spread",
-        "rumour",
-    )  # fmt: skip
-
-    def __init__(self, rumour: Alive, now: float, *, holder_deadline: float) -> None:
-        self.rumour = rumour
-        """The claimant's newest rumour."""
-        self.holder_seq: int | None = None
-        """The sequence number of the pings to the holder; None once it has answered."""
-        self.claimant_seq: int | None = None
-        """The same for the claimant."""
-        self.holder_pings = 0
-        self.death_notice: Dead | None = None
-        """It takes effect only if both addresses stay silent."""
-        self.began_at = now
-        self.holder_deadline = holder_deadline
-        self.claimable_at = 0.0
-        self.is_spread = False
-        """Whether the rumour was gossiped, so that others ping the holder at the same time."""
+    rumour: Alive
+    """The claimant's newest rumour."""
+    began_at: float
+    holder_deadline: float
+    holder_seq: int | None = None
+    """The sequence number of the pings to the holder; None once it has answered."""
+    claimant_seq: int | None = None
+    """The same for the claimant."""
+    holder_pings: int = 0
+    death_notice: Dead | None = None
+    """It takes effect only if both addresses stay silent."""
+    claimable_at: float = 0.0
+    is_spread: bool = False
+    """Whether the rumour was gossiped, so that others ping the holder at the same time."""
 
     @property
     def is_open(self) -> bool:
@@ -94,7 +84,7 @@ class ConflictOutcomes(Protocol):
     def dead(self, rumour: Dead, source: Address) -> None:
         """Both addresses are silent, so a death notice that has waited takes effect."""
 
-    def name_contested(self, rumour: Alive) -> None:
+    def name_contested(self) -> None:
         """A node at another address answers to this node's name."""
 
     def earlier_life_ended(self, rumour: Alive) -> None:
@@ -104,36 +94,32 @@ class ConflictOutcomes(Protocol):
         """Seconds that a suspect has to refute once enough members agree."""
 
 
+@dataclass(eq=False, repr=False)
 class Conflicts:
     """All name conflicts that are being settled; none waits for another."""
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        table: MemberTable,
-        *,
-        acks: AwaitedAcks,
-        prober: Prober,
-        outbox: Outbox,
-        outcomes: ConflictOutcomes,
-    ) -> None:
-        self._context = context
-        self._config = config
-        self._table = table
-        self._prober = prober
-        self._outbox = outbox
-        self._outcomes = outcomes
-        self._pauses = Backoff(first=config.probe_timeout / 2, longest=math.inf)
-        self._by_name: BoundedMap[str, NameConflict] = context.sizes.mapping(
+    context: Context
+    config: GossipConfig
+    table: MemberTable
+    _: KW_ONLY
+    acks: AwaitedAcks
+    prober: Prober
+    outbox: Outbox
+    outcomes: ConflictOutcomes
+
+    def __post_init__(self) -> None:
+        self._pauses = Backoff(first=self.config.probe_timeout / 2, longest=math.inf)
+        self._by_name: BoundedMap[str, NameConflict] = self.context.sizes.mapping(
             "name conflicts", CONFLICTS_MAX
         )
-        self._holder_pings = acks.open_pings("pinged holders", CONFLICTS_MAX, self._holder_acked)
-        self._claimant_pings = acks.open_pings(
+        self._holder_pings = self.acks.open_pings(
+            "pinged holders", CONFLICTS_MAX, self._holder_acked
+        )
+        self._claimant_pings = self.acks.open_pings(
             "pinged claimants", CONFLICTS_MAX, self._claimant_acked
         )
-        self._namesake_pings = acks.open_pings("pinged namesakes", 1, self._namesake_acked)
-        self._lone_namesake_pings = acks.open_pings(
+        self._namesake_pings = self.acks.open_pings("pinged namesakes", 1, self._namesake_acked)
+        self._lone_namesake_pings = self.acks.open_pings(
             "followed namesakes", 1, self._lone_namesake_acked
         )
         self._lone_namesake_seq = 0
@@ -151,15 +137,15 @@ class Conflicts:
             # An open conflict goes on. One that the holder has won stays in `_by_name`, so that
             # further copies of the claim start no new pings before `claimable_at`.
             conflict.heard_again(rumour)
-            begins = not conflict.is_open and self._context.time.now >= conflict.claimable_at
+            begins = not conflict.is_open and self.context.time.now >= conflict.claimable_at
         if begins:
             self._begin(held, rumour)
 
     def _holder_overdue(self, name: str) -> None:
         """Ping again, ask others to ping, or decide."""
         conflict = self._by_name[name]
-        held = self._table.get(name)
-        now = self._context.time.now
+        held = self.table.get(name)
+        now = self.context.time.now
         assert conflict.holder_seq is not None
         has_claimant_answered = conflict.claimant_seq is None
         # The holder was forgotten, or has stayed silent. If the claimant is silent too and no death
@@ -169,14 +155,14 @@ class Conflicts:
             if has_claimant_answered:
                 self._move(held, conflict.rumour)
             elif conflict.death_notice is not None:
-                self._outcomes.dead(conflict.death_notice, self._table.local.address)
+                self.outcomes.dead(conflict.death_notice, self.table.local.address)
             return
         self._ping_both(held, conflict)
-        is_overdue = now - conflict.began_at >= self._config.probe_timeout
+        is_overdue = now - conflict.began_at >= self.config.probe_timeout
         if has_claimant_answered and is_overdue and not conflict.is_spread:
             # The claimant lives and the holder has missed a ping, so a move is likely. Each member
             # settles the conflict by itself: the rumour lets the others start now.
-            self._prober.ping_through_others(conflict.holder_seq, held)
+            self.prober.ping_through_others(conflict.holder_seq, held)
             conflict.is_spread = True
             self._spread(conflict.rumour)
 
@@ -189,13 +175,13 @@ class Conflicts:
         # A farewell takes effect at once.
         if conflict is None or not conflict.is_open or rumour.node == rumour.accuser:
             return False
-        now = self._context.time.now
-        timers = self._context.timers
+        now = self.context.time.now
+        timers = self.context.timers
         # An outdated or implausible notice is dropped. After any other, the holder gets only the
         # time of one that has failed: a probe timeout from the first ping.
-        if self._table.is_credible(rumour, now):
+        if self.table.is_credible(rumour):
             conflict.death_notice = rumour
-            soonest = max(conflict.began_at + self._config.probe_timeout, now)
+            soonest = max(conflict.began_at + self.config.probe_timeout, now)
             conflict.holder_deadline = min(conflict.holder_deadline, soonest)
             due = timers.time_of(self._holder_overdue, rumour.node)
             assert due is not None
@@ -219,7 +205,7 @@ class Conflicts:
         answered; it need not wait for its next state exchange.
         """
         conflict = self._by_name.get(peer.name)
-        if conflict is not None and self._table.may_move(peer, self._context.time.now):
+        if conflict is not None and self.table.may_move(peer, self.context.time.now):
             self._begin(peer, conflict.rumour)
 
     def forget(self, name: str) -> None:
@@ -228,7 +214,7 @@ class Conflicts:
         if conflict is not None:
             self._holder_pings.close(conflict.holder_seq)
             self._claimant_pings.close(conflict.claimant_seq)
-            self._context.timers.cancel_call(self._holder_overdue, name)
+            self.context.timers.cancel_call(self._holder_overdue, name)
 
     def gossip_open_conflicts(self) -> None:
         """Repeat the claims that were gossiped, for a member that has just joined."""
@@ -241,7 +227,7 @@ class Conflicts:
         if self._by_name.is_full:
             # The oldest conflict that is settled makes room.
             self.forget(next(name for name, old in self._by_name.items() if not old.is_open))
-        now = self._context.time.now
+        now = self.context.time.now
         conflict = NameConflict(rumour, now, holder_deadline=now + self._silence_allowed(held))
         conflict.holder_seq = self._holder_pings.open(conflict)
         conflict.claimant_seq = self._claimant_pings.open(conflict)
@@ -250,25 +236,25 @@ class Conflicts:
 
     def _silence_allowed(self, held: Peer) -> float:
         """Seconds for which a holder may be silent before it loses its name."""
-        config = self._config
+        config = self.config
         if not held.is_present:
             return config.probe_timeout
         if not held.is_known:
             # The holder has never acked a probe of this node, which may have just started. Only
             # rumours place it at that address, so it gets less time than a suspect.
             return max(config.probe_interval, config.probe_timeout)
-        return max(self._outcomes.suspicion_timeout_min(), config.probe_timeout)
+        return max(self.outcomes.suspicion_timeout_min(), config.probe_timeout)
 
     def _ping_both(self, held: Peer, conflict: NameConflict) -> None:
         assert conflict.holder_seq is not None
-        self._prober.ping(conflict.holder_seq, held.name, held.address)
+        self.prober.ping(conflict.holder_seq, held.name, held.address)
         # The claimant has to answer only once.
         if conflict.claimant_seq is not None:
             there = socket_address(conflict.rumour.addr, conflict.rumour.port)
-            self._prober.ping(conflict.claimant_seq, held.name, there)
+            self.prober.ping(conflict.claimant_seq, held.name, there)
         conflict.holder_pings += 1
-        again = self._context.time.now + self._pauses.pause(conflict.holder_pings)
-        self._context.timers.call_at(
+        again = self.context.time.now + self._pauses.pause(conflict.holder_pings)
+        self.context.timers.call_at(
             min(again, conflict.holder_deadline), self._holder_overdue, held.name
         )
 
@@ -279,25 +265,25 @@ class Conflicts:
     def _holder_acked(self, conflict: NameConflict, ack: Ack) -> None:
         self._holder_pings.close(ack.seq)
         conflict.holder_seq = None
-        conflict.claimable_at = self._context.time.now + REST
-        self._context.timers.cancel_call(self._holder_overdue, conflict.rumour.node)
-        held = self._table.get(conflict.rumour.node)
+        conflict.claimable_at = self.context.time.now + CLAIM_BACKOFF
+        self.context.timers.cancel_call(self._holder_overdue, conflict.rumour.node)
+        held = self.table.get(conflict.rumour.node)
         if held is not None:
-            self._outcomes.name_kept(held, conflict.rumour)
+            self.outcomes.name_kept(held, conflict.rumour)
 
     def _move(self, held: Peer | None, rumour: Alive) -> None:
         if held is not None:
             to = socket_address(rumour.addr, rumour.port)
-            self._context.log.member(
+            self.context.log.member(
                 "moved", "%s has moved from %s to %s", held.name, held.address, to
             )
             # A running probe of the old address would end by accusing the member.
-            self._prober.abandon(held)
-        self._outcomes.name_moved(rumour)
+            self.prober.abandon(held)
+        self.outcomes.name_moved(rumour)
 
     def _spread(self, rumour: Alive) -> None:
         # Under a name of its own, so that it does not replace the rumour about the holder.
-        self._outbox.add_rumour(encode(rumour), f"{rumour.node}\0claimant")
+        self.outbox.add_rumour(encode(rumour), f"{rumour.node}\0claimant")
 
     # This node's own name.
 
@@ -309,11 +295,9 @@ class Conflicts:
     @property
     def namesake(self) -> Address | None:
         """Where another node answers to this node's name; None unless this node is alone."""
-        return (
-            None
-            if self._table.anyone_else
-            else next(iter(self._lone_namesake_pings.subjects()), None)
-        )
+        if self.table.anyone_else:
+            return None
+        return next(iter(self._lone_namesake_pings.subjects()), None)
 
     def ping_namesake(self, rumour: Alive) -> None:
         """Find out whether a node with this node's name really lives where a rumour says.
@@ -321,17 +305,17 @@ class Conflicts:
         After a move to a new address, other members may report the old one for a while.
         """
         # Only one namesake is pinged at a time; a rumour that comes meanwhile is dropped.
-        if len(rumour.addr) not in ADDRESS_SIZES or len(self._namesake_pings):
+        if len(rumour.addr) not in ADDRESS_SIZES or self.is_pinging_namesake:
             return
         seq = self._namesake_pings.open(rumour)
-        self._context.call_later(self._config.probe_timeout, self._namesake_overdue, seq)
-        self._prober.ping(seq, rumour.node, socket_address(rumour.addr, rumour.port))
+        self.context.call_later(self.config.probe_timeout, self._namesake_overdue, seq)
+        self.prober.ping(seq, rumour.node, socket_address(rumour.addr, rumour.port))
 
     def _namesake_overdue(self, seq: int) -> None:
         """Nobody has answered to this node's name at the other address."""
         rumour = self._namesake_pings[seq]
         self._namesake_pings.close(seq)
-        self._outcomes.earlier_life_ended(rumour)
+        self.outcomes.earlier_life_ended(rumour)
 
     def _namesake_due(self) -> None:
         """Ping the namesake again, unless it has gone or this node is no longer alone."""
@@ -340,20 +324,20 @@ class Conflicts:
             self._lone_namesake_pings.close_all()
             return
         self._unanswered_namesake_pings += 1
-        self._prober.ping(self._lone_namesake_seq, self._table.local.name, address)
-        self._context.call_later(NAMESAKE_INTERVAL, self._namesake_due)
+        self.prober.ping(self._lone_namesake_seq, self.table.local.name, address)
+        self.context.call_later(NAMESAKE_INTERVAL, self._namesake_due)
 
     def _namesake_acked(self, rumour: Alive, ack: Ack) -> None:
         self._namesake_pings.close(ack.seq)
-        self._context.timers.cancel_call(self._namesake_overdue, ack.seq)
-        self._outcomes.name_contested(rumour)
+        self.context.timers.cancel_call(self._namesake_overdue, ack.seq)
+        self.outcomes.name_contested()
         address = socket_address(rumour.addr, rumour.port)
         # A lone node has no members to vote on the name, so it keeps pinging the namesake. An ack
         # from this node's own address is its own, not a namesake's.
-        if not self._table.anyone_else and address != self._table.local.address:
+        if not self.table.anyone_else and address != self.table.local.address:
             self._lone_namesake_seq = self._lone_namesake_pings.open(address)
             self._unanswered_namesake_pings = 0
-            self._context.call_later(NAMESAKE_INTERVAL, self._namesake_due)
+            self.context.call_later(NAMESAKE_INTERVAL, self._namesake_due)
 
     def _lone_namesake_acked(self, address: Address, ack: Ack) -> None:
         self._unanswered_namesake_pings = 0

@@ -13,6 +13,7 @@ This class also keeps the node's `Standing`, and asks for states while the stand
 
 import math
 from collections.abc import Callable, Iterable
+from dataclasses import KW_ONLY, dataclass
 from itertools import islice
 
 from serfd.base.bounded import BoundedMap
@@ -56,29 +57,22 @@ NOTICES_MAX = 16
 and each further sign of life brings another."""
 
 
+@dataclass(eq=False, repr=False)
 class Contact:
     """Checks connectivity while nobody answers, and afterwards the failures of that time."""
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        table: MemberTable,
-        *,
-        acks: AwaitedAcks,
-        pacing: Pacing,
-        prober: Prober,
-        requests: StateRequests,
-        lag: Lag,
-    ) -> None:
-        self._context = context
-        self._config = config
-        self._table = table
-        self._pacing = pacing
-        self._prober = prober
-        self._requests = requests
-        self._lag = lag
-        self.doubtful: BoundedMap[str, tuple[Peer, int]] = context.sizes.mapping(
+    context: Context
+    config: GossipConfig
+    table: MemberTable
+    _: KW_ONLY
+    acks: AwaitedAcks
+    pacing: Pacing
+    prober: Prober
+    requests: StateRequests
+    lag: Lag
+
+    def __post_init__(self) -> None:
+        self.doubtful: BoundedMap[str, tuple[Peer, int]] = self.context.sizes.mapping(
             "doubtful failures", DOUBTFUL_MAX
         )
         """Members declared failed while nobody answered, each with the checks that remain."""
@@ -87,26 +81,26 @@ class Contact:
         """When this process last went on after a pause in which it may have missed news."""
         self._first_state_at = math.inf
         self._running_joins = 0
-        self._check_pings = acks.open_pings("connectivity pings", CHECK_PINGS_MAX, self._acked)
+        self._check_pings = self.acks.open_pings("connectivity pings", CHECK_PINGS_MAX, self._acked)
         self._check_began_at = -math.inf
-        self._absent_pings = acks.open_pings(
+        self._absent_pings = self.acks.open_pings(
             "pinged absent members", ABSENT_MAX, self._absent_acked
         )
         self._state_asked_at = -math.inf
         self._missing: tuple[str, Address, float] | None = None
         """A node that has pinged this one but is not listed as alive: its name, its address, and
         when to ask it for its state."""
-        self._end_notices = Bucket(NOTICES_MAX / config.probe_interval, NOTICES_MAX)
+        self._end_notices = Bucket(NOTICES_MAX / self.config.probe_interval, NOTICES_MAX)
 
     @property
     def is_lost(self) -> bool:
         """Whether nobody has answered for so long that a connectivity check has failed too."""
-        return self._context.time.now - self._prober.answered_at > self._prober.silence_max
+        return self.context.time.now - self.prober.answered_at > self.prober.silence_max
 
     @property
     def is_deaf(self) -> bool:
         """Whether no packet has arrived for as long, so that no refutation can have either."""
-        return self._context.time.now - self._prober.last_packet_at > self._prober.silence_max
+        return self.context.time.now - self.prober.last_packet_at > self.prober.silence_max
 
     def expect_state(self) -> None:
         """This node belongs to a cluster that it has not met since it started."""
@@ -119,25 +113,25 @@ class Contact:
 
     def check(self) -> float:
         """Check connectivity, unless a check is under way. Return when the check began."""
-        if self._context.time.now >= self._check_began_at + self._config.probe_timeout:
+        if self.context.time.now >= self._check_began_at + self.config.probe_timeout:
             self._count_checks()
             self._check_connectivity()
         return self._check_began_at
 
     def woke_up(self, seconds_lost: float) -> None:
         """This process was suspended, or had no CPU: ask members for what it missed."""
-        if not self._table.anyone_else:
+        if not self.table.anyone_else:
             return
-        self._context.log.warning(
+        self.context.log.warning(
             "This process had no CPU time for %.0f s: asking other members what it missed",
             seconds_lost,
         )
         self.standing = self.standing.woke_up()
         # This also keeps `probe_due` from adding a request to those below.
-        self.woke_at = self._state_asked_at = self._context.time.now
+        self.woke_at = self._state_asked_at = self.context.time.now
         # Several, because some of them may be gone.
-        for peer in self._table.choose_alive(CATCH_UP_MEMBERS, self._context.rng):
-            self._requests.ask(peer.address, peer.name)
+        for peer in self.table.choose_alive(CATCH_UP_MEMBERS, self.context.rng):
+            self.requests.ask(peer.address, peer.name)
 
     def settled(self, name: str) -> None:
         """A member is back, or has left."""
@@ -152,20 +146,20 @@ class Contact:
         """
         self._absent_pings.close_all()
         for name, address in places:
-            self._prober.ping(self._absent_pings.open((name, acked)), name, address)
+            self.prober.ping(self._absent_pings.open((name, acked)), name, address)
 
     def pinged_by(self, name: str, source: Address) -> None:
         """A node that takes this one for a member has pinged it."""
         # Gossip may yet bring the news that the sender is alive, so `probe_due` asks it only later,
         # and only if it is still missing. One such node is remembered at a time.
         if self._missing is None and name and self._is_missing(name, source):
-            due = self._context.time.now + MISSING_INTERVALS * self._config.probe_interval
+            due = self.context.time.now + MISSING_INTERVALS * self.config.probe_interval
             self._missing = name, source, due
             # A node that has just started asks at once: all the nodes that it joins may have
             # restarted too, and know nothing of the cluster that the sender belongs to.
             if self.standing in (Standing.JOINING, Standing.MEETING):
-                self._requests.ask(source)
-        elif (peer := self._table.get(name)) is not None and peer.state is State.LEFT:
+                self.requests.ask(source)
+        elif (peer := self.table.get(name)) is not None and peer.state is State.LEFT:
             self.may_be_back(name)
 
     def may_be_back(self, name: str) -> None:
@@ -175,11 +169,11 @@ class Contact:
         know of the leave. All others take the rumour that n3 is alive for an old one. No gossip
         tells n3 of its end, so it could not refute that before its next state exchange.
         """
-        peer = self._table.get(name)
-        if peer is None or peer.is_present or peer is self._table.local:
+        peer = self.table.get(name)
+        if peer is None or peer.is_present or peer is self.table.local:
             return
-        if self._end_notices.take(self._context.time.now):
-            self._prober.tell_of_end(peer)
+        if self._end_notices.take(self.context.time.now):
+            self.prober.tell_of_end(peer)
 
     @property
     def is_joining(self) -> bool:
@@ -195,18 +189,16 @@ class Contact:
     def state_merged(self, *, asked: bool) -> None:
         """Another node's full state was merged; `asked`: this node has asked for it."""
         if not self.standing.has_met:
-            self._first_state_at = self._context.time.now
-        self.standing = self.standing.state_merged(
-            asked=asked, is_join_running=self._running_joins > 0
-        )
+            self._first_state_at = self.context.time.now
+        self.standing = self.standing.state_merged(asked=asked, is_join_running=self.is_joining)
         # If the new standing still wants a state, `probe_due` may ask for one at once.
         self._state_asked_at = -math.inf
-        self._prober.answered()
+        self.prober.answered()
 
     def probe_due(self) -> None:
         """A probe is due: check connectivity, and ask for a state, if there is a need."""
-        now = self._context.time.now
-        config = self._config
+        now = self.context.time.now
+        config = self.config
         # After the first state, the other addresses of a join get a probe timeout to answer.
         if now >= self._first_state_at + config.probe_timeout:
             self.standing = self.standing.meeting_over()
@@ -214,7 +206,7 @@ class Contact:
             name, address, _ = self._missing
             self._missing = None
             if self._is_missing(name, address):
-                self._requests.ask(address)
+                self.requests.ask(address)
         # The pings of the last check may still be answered.
         if now < self._check_began_at + config.probe_timeout:
             return
@@ -222,16 +214,17 @@ class Contact:
         # Silence counts only if a probe has missed its ack since the last one was acked. But a node
         # that is short of CPU time waits so long for an ack that it would seem cut off
         # before it misses one, so it checks without that sign.
-        is_unanswered = self._prober.ack_missed_at > self._prober.acked_at or self._lag.is_late
-        if self.doubtful or (is_unanswered and self._silent_intervals > CHECK_AFTER_INTERVALS):
+        is_unanswered = self.prober.ack_missed_at > self.prober.acked_at or self.lag.is_late
+        silent_intervals = (now - self.prober.answered_at) / config.probe_interval
+        if self.doubtful or (is_unanswered and silent_intervals > CHECK_AFTER_INTERVALS):
             self._check_connectivity()
         # Ask again when the last exchange has had its time, but not while nobody answers.
         is_state_due = (
             self.standing.wants_state and now >= self._state_asked_at + config.tcp_timeout
         )
-        if is_state_due and self._table.anyone_else and not self.is_lost:
+        if is_state_due and self.table.anyone_else and not self.is_lost:
             self._state_asked_at = now
-            self._requests.ask_any()
+            self.requests.ask_any()
 
     def acked_late(self, peer: Peer, ack: Ack) -> None:
         """A member has answered a ping whose probe or check is over, so this node is still heard.
@@ -239,33 +232,29 @@ class Contact:
         It does not count if this node is short of CPU time. Such a node reads refutations late too,
         so the failures that it declares must stay doubtful.
         """
-        if not self._lag.is_late:
+        if not self.lag.is_late:
             self._acked(peer, ack)
 
     def _acked(self, peer: Peer, _: Ack) -> None:
-        self._prober.answered(peer)
+        self.prober.answered(peer)
         if self.standing.wants_state or peer.name in self.doubtful:
             # Either this node needs any member's state, or a member that it has declared failed is
             # alive. If that one lists this node as failed too, gossip brings no refutation.
-            self._requests.ask(peer.address)
+            self.requests.ask(peer.address)
 
     def _absent_acked(self, subject: tuple[str, Callable[[str], bool]], _: Ack) -> None:
         name, acked = subject
         if acked(name):
             self._absent_pings.close_all()
 
-    @property
-    def _silent_intervals(self) -> float:
-        return (self._context.time.now - self._prober.answered_at) / self._config.probe_interval
-
     def _is_missing(self, name: str, address: Address) -> bool:
-        peer = self._table.get(name)
+        peer = self.table.get(name)
         return peer is None or (peer.state is State.DEAD and peer.address == address)
 
     def _count_checks(self) -> None:
         """Count the last check against the doubtful members if anybody has answered since."""
         # An answer over TCP counts when its probe ends, which may be the moment of the check.
-        is_answered = self._prober.answered_at >= self._check_began_at
+        is_answered = self.prober.answered_at >= self._check_began_at
         # A member that was still present got several pings, but has missed only one check.
         for peer in dict.fromkeys(self._check_pings.subjects()):
             if peer.name in self.doubtful:
@@ -280,10 +269,10 @@ class Contact:
 
     def _check_connectivity(self) -> None:
         """Ping random members, the one that answered last, and those whose failure is doubtful."""
-        self._check_began_at = self._context.time.now
-        prober = self._prober
-        count = CHECKED_WHILE_LATE if self._lag.is_late else CHECKED_MEMBERS
-        present = self._table.choose_alive(count, self._context.rng)
+        self._check_began_at = self.context.time.now
+        prober = self.prober
+        count = CHECKED_WHILE_LATE if self.lag.is_late else CHECKED_MEMBERS
+        present = self.table.choose_alive(count, self.context.rng)
         # Among thousands of dead members, chance would rarely find the same survivor again.
         last = prober.last_answerer
         if last is not None and last.is_present and last not in present:
@@ -295,9 +284,9 @@ class Contact:
             prober.ping_suspect(self._open_ping(peer), peer)
             # Others answer, but only over TCP. No ack or refutation can come in a packet then.
             if self.is_deaf and not self.is_lost:
-                self._requests.ask(peer.address, peer.name)
+                self.requests.ask(peer.address, peer.name)
 
     def _open_ping(self, peer: Peer) -> int:
         seq = self._check_pings.open(peer)
-        self._pacing.sent(seq, peer)
+        self.pacing.sent(seq, peer)
         return seq

@@ -53,7 +53,7 @@ class Delegate(Protocol):
     def name_conflict(self, held: Peer, rumour: Alive) -> None:
         """A rumour claims the name of the member `held` for another address."""
 
-    def name_contested(self, rumour: Alive) -> None:
+    def name_contested(self) -> None:
         """A node at another address answers to this node's name."""
 
     # Pings.

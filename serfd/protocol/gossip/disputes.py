@@ -7,6 +7,7 @@ n3: n1 lists it again only if it answers, and n5 drops it if it does not (spec/m
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import NamedTuple
 
@@ -47,62 +48,55 @@ class _Key(NamedTuple):
     is_present: bool
 
 
+@dataclass(eq=False, repr=False)
 class Dispute:
     """The question whether one member answers at one address."""
 
-    __slots__ = (
-        "address", "began_at", "has_answered", "is_nacked", "is_over", "is_thorough", "key",
-        "over", "peer", "rounds", "seq", "wants_stream",
-    )  # fmt: skip
+    peer: Peer
+    over: Callable[["Dispute"], None]
+    """Is called at the end, and again if the member's answer comes after that."""
+    is_thorough: bool
+    """Whether more than direct pings are tried."""
+    seq: int = 0
+    began_at: float = 0.0
+    rounds: int = 0
+    is_over: bool = False
+    has_answered: bool = False
+    wants_stream: bool = False
+    """Whether its ping over TCP is due, but too many streams were open."""
+    is_nacked: bool = False
+    """Whether another member has reported that it cannot reach this one either."""
 
-    def __init__(self, peer: Peer, over: Callable[["Dispute"], None], *, is_thorough: bool) -> None:
-        """`over` is called at the end, and again if the member's answer comes after that.
-
-        `is_thorough`: whether more than direct pings are tried.
-        """
-        self.peer = peer
-        self.address = peer.address
-        self.key = _Key(peer.name, self.address, peer.is_present)
-        self.over = over
-        self.is_thorough = is_thorough
-        self.seq = 0
-        self.began_at = 0.0
-        self.rounds = 0
-        self.is_over = False
-        self.has_answered = False
-        self.wants_stream = False
-        """Whether its ping over TCP is due, but too many streams were open."""
-        self.is_nacked = False
-        """Whether another member has reported that it cannot reach this one either."""
+    def __post_init__(self) -> None:
+        self.address = self.peer.address
+        self.key = _Key(self.peer.name, self.address, self.peer.is_present)
 
 
+@dataclass(eq=False, repr=False)
 class Disputes:
     """Pings the disputed members, a few at a time."""
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        *,
-        acks: AwaitedAcks,
-        pacing: Pacing,
-        prober: Prober,
-        exchanges: Exchanges,
-        lag: Lag,
-        decided: Callable[[], None],
-    ) -> None:
-        """`decided` is called after each dispute's own `over`."""
-        self._context = context
-        self._round_seconds = config.probe_interval / ROUNDS_PER_INTERVAL
-        self._pacing = pacing
-        self._prober = prober
-        self._exchanges = exchanges
-        self._lag = lag
-        self._decided = decided
-        self._by_key: BoundedMap[_Key, Dispute] = context.sizes.mapping("disputes", DISPUTES_MAX)
+    context: Context
+    config: GossipConfig
+    _: KW_ONLY
+    acks: AwaitedAcks
+    pacing: Pacing
+    prober: Prober
+    exchanges: Exchanges
+    lag: Lag
+    decided: Callable[[], None]
+    """Is called after each dispute's own `over`."""
+
+    def __post_init__(self) -> None:
+        self._round_seconds = self.config.probe_interval / ROUNDS_PER_INTERVAL
+        self._by_key: BoundedMap[_Key, Dispute] = self.context.sizes.mapping(
+            "disputes", DISPUTES_MAX
+        )
         self._waiting: deque[Dispute] = deque()
-        self._pings = acks.open_pings("pinged disputed members", PINGED_MAX, self._acked)
-        self._late_pings = acks.open_pings("silent disputed members", LATE_MAX, self._acked_late)
+        self._pings = self.acks.open_pings("pinged disputed members", PINGED_MAX, self._acked)
+        self._late_pings = self.acks.open_pings(
+            "silent disputed members", LATE_MAX, self._acked_late
+        )
         """The pings of disputes that ended in silence; an ack may still reverse the outcome."""
         self._open_streams = 0
         self.open_about_present = 0
@@ -126,12 +120,12 @@ class Disputes:
     def _round_due(self) -> None:
         """Ping the silent members again, or give them up."""
         for dispute in list(self._pings.subjects()):
-            waited = self._context.time.now - dispute.began_at
+            waited = self.context.time.now - dispute.began_at
             # After its last ping, a member on a slow link stays open until two of its round trips
             # have passed since the first.
             if dispute.rounds < ROUNDS:
                 self._ping(dispute)
-            elif waited >= 2 * self._pacing.round_trip(dispute.peer.name):
+            elif waited >= 2 * self.pacing.round_trip(dispute.peer.name):
                 self._end(dispute)
                 # Its link may be slower than this node knows, so the same ping stays open.
                 self._late_pings.open(dispute, MEASURED_MAX, seq=dispute.seq)
@@ -146,24 +140,24 @@ class Disputes:
         while self._waiting and len(self._pings) < PINGED_MAX:
             dispute = self._waiting.popleft()
             dispute.seq = self._pings.open(dispute)
-            dispute.began_at = self._context.time.now
+            dispute.began_at = self.context.time.now
             self._ping(dispute)
         self._set_timer()
 
     def _set_timer(self) -> None:
-        timers = self._context.timers
-        if not len(self._pings):
+        timers = self.context.timers
+        if not self._pings:
             timers.cancel_call(self._round_due)
         elif not timers.is_set(self._round_due):
-            self._context.call_later(self._lag.stretch(self._round_seconds), self._round_due)
+            self.context.call_later(self.lag.stretch(self._round_seconds), self._round_due)
 
     def _ping(self, dispute: Dispute) -> None:
         peer = dispute.peer
-        self._prober.ping(dispute.seq, peer.name, dispute.address)
+        self.prober.ping(dispute.seq, peer.name, dispute.address)
         if dispute.is_thorough and dispute.rounds >= DIRECT_ROUNDS:
             # Others are asked in each round until one of them nacks. TCP is tried only once.
             if not dispute.is_nacked:
-                self._prober.ping_through_others(dispute.seq, peer)
+                self.prober.ping_through_others(dispute.seq, peer)
             if dispute.rounds == DIRECT_ROUNDS:
                 self._ping_over_tcp(dispute)
         dispute.rounds += 1
@@ -176,10 +170,10 @@ class Disputes:
         if dispute.wants_stream:
             return
         self._open_streams += 1
-        ping = self._prober.ping_message(dispute.seq, peer.name)
+        ping = self.prober.ping_message(dispute.seq, peer.name)
         # The stream gets the time of the remaining rounds.
         timeout = (ROUNDS - DIRECT_ROUNDS) * self._round_seconds
-        self._exchanges.test(
+        self.exchanges.test(
             dispute.address, StreamTest(ping, partial(self._stream_over, dispute)), timeout
         )
 
@@ -200,12 +194,12 @@ class Disputes:
 
     def _acked_late(self, dispute: Dispute, _: Ack) -> None:
         self._late_pings.close(dispute.seq)
-        seconds = self._context.time.now - dispute.began_at
+        seconds = self.context.time.now - dispute.began_at
         # Open pings expire only when further ones are sent, so the age is checked here too.
         if seconds <= MEASURED_MAX:
             dispute.has_answered = True
             dispute.over(dispute)
-            self._pacing.measured(dispute.peer.name, seconds)
+            self.pacing.measured(dispute.peer.name, seconds)
 
     def _end(self, dispute: Dispute) -> None:
         dispute.is_over = True
@@ -214,4 +208,4 @@ class Disputes:
         self.open_about_present -= dispute.key.is_present
         self._begin_next()
         dispute.over(dispute)
-        self._decided()
+        self.decided()

@@ -1,7 +1,10 @@
 """One stream and its purpose: a state exchange, a join, a fetch, or a ping (spec/gossip 1, 4)."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
+
+from msgspec import Struct
 
 from serfd.protocol.effects import Address, StreamId
 from serfd.protocol.gossip.join import JoinRun
@@ -16,22 +19,16 @@ class Inbound:
     __slots__ = ()
 
 
+@dataclass(eq=False, repr=False)
 class PushPull:
     """This node exchanges its state with a peer's, for a join or at the regular interval."""
 
-    __slots__ = ("join", "member", "tried_keys")
-
-    def __init__(
-        self, join: JoinRun | None, tried_keys: tuple[bytes, ...] = (), *, member: str | None = None
-    ) -> None:
-        """`join`: the join that this exchange is part of; None for any other exchange.
-
-        `tried_keys`: those that the join has tried at this address, the current one last.
-        `member`: the name of the member that is asked, if it is known.
-        """
-        self.join = join
-        self.tried_keys = tried_keys
-        self.member = member
+    join: JoinRun | None
+    """The join that this exchange is part of; None for any other exchange."""
+    tried_keys: tuple[bytes, ...] = ()
+    """Those that the join has tried at this address, the current one last."""
+    member: str | None = None
+    """The name of the member that is asked, if it is known."""
 
     @property
     def other_key(self) -> bytes | None:
@@ -39,27 +36,15 @@ class PushPull:
         return self.tried_keys[-1] if len(self.tried_keys) > 1 else None
 
 
-class TcpPing:
-    """This node pings over TCP because a ping over UDP was not answered (spec/gossip 6.2)."""
-
-    __slots__ = ("probe",)
-
-    def __init__(self, probe: Probe) -> None:
-        self.probe = probe
-
-
-class Fetch:
+class Fetch(Struct, eq=False):
     """A request of the layer above. It travels in a ping, which other agents merely ack."""
 
-    __slots__ = ("answer", "is_acked", "over", "request")
-
-    def __init__(self, request: bytes, over: Callable[["Fetch"], None]) -> None:
-        """`over` is called once, however the stream ends."""
-        self.request = request
-        self.over = over
-        self.answer: bytes | None = None
-        """The peer's answer; None if there is none, as from an agent that has only acked."""
-        self.is_acked = False
+    request: bytes
+    over: Callable[["Fetch"], None]
+    """Is called once, however the stream ends."""
+    answer: bytes | None = None
+    """The peer's answer; None if there is none, as from an agent that has only acked."""
+    is_acked: bool = False
 
 
 class StreamTest(NamedTuple):
@@ -70,35 +55,23 @@ class StreamTest(NamedTuple):
     """Gets the ack, or why the stream has failed."""
 
 
-Purpose: TypeAlias = Inbound | PushPull | TcpPing | Fetch | StreamTest
+Purpose: TypeAlias = Inbound | PushPull | Probe | Fetch | StreamTest
+"""A `Probe` pings over TCP because its ping over UDP was not answered (spec/gossip 6.2)."""
 
 
-class Exchange:
+class Exchange(Struct, eq=False):
     """An open stream: its purpose, and what has been read from it."""
 
-    __slots__ = (
-        "bytes_received", "end_reason", "head", "held", "opened_at", "peer", "purpose",
-        "reader", "states", "stream",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        stream: StreamId,
-        peer: Address,
-        reader: StreamReader,
-        purpose: Purpose,
-        opened_at: float,
-    ) -> None:
-        self.stream = stream
-        self.opened_at = opened_at
-        self.peer = peer
-        self.reader = reader
-        self.purpose = purpose
-        self.bytes_received = 0
-        self.held = 0
-        """Bytes counted as held for this stream (`stream_limits.HeldBytes`)."""
-        self.end_reason: str | None = None
-        """Set if the stream ends while its buffered input is still being read."""
-        # The parts of the peer's push/pull that have been read so far.
-        self.head: PushPullHead | None = None
-        self.states: list[NodeState] = []
+    stream: StreamId
+    peer: Address
+    reader: StreamReader
+    purpose: Purpose
+    opened_at: float
+    bytes_received: int = 0
+    held: int = 0
+    """Bytes counted as held for this stream (`stream_limits.HeldBytes`)."""
+    end_reason: str | None = None
+    """Set if the stream ends while its buffered input is still being read."""
+    # The parts of the peer's push/pull that have been read so far.
+    head: PushPullHead | None = None
+    states: list[NodeState] = []

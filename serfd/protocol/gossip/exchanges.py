@@ -4,6 +4,7 @@
 say what to do with them.
 """
 
+from dataclasses import KW_ONLY, dataclass
 from typing import Protocol
 
 from serfd.base.errors import WireError
@@ -11,7 +12,6 @@ from serfd.config.settings import GossipConfig
 from serfd.protocol.context import Context
 from serfd.protocol.effects import Address, Close, Connect, StreamId, Write
 from serfd.protocol.gossip.delegate import Delegate
-from serfd.protocol.gossip.dropped_input import DroppedInput
 from serfd.protocol.gossip.exchange import (
     Exchange,
     Fetch,
@@ -19,7 +19,6 @@ from serfd.protocol.gossip.exchange import (
     Purpose,
     PushPull,
     StreamTest,
-    TcpPing,
 )
 from serfd.protocol.gossip.join import JoinRun
 from serfd.protocol.gossip.member_table import MemberTable
@@ -65,43 +64,33 @@ class StreamListener(Protocol):
         """Return the payload of the ack."""
 
 
+@dataclass(eq=False, repr=False)
 class Exchanges:
     """All open streams."""
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        table: MemberTable,
-        *,
-        envelope: Envelope,
-        held: HeldBytes,
-        delegate: Delegate,
-        listener: StreamListener,
-        dropped: DroppedInput,
-        symptoms: Symptoms,
-    ) -> None:
-        self._context = context
-        self._config = config
-        self._table = table
-        self._envelope = envelope
-        self._held_bytes = held
-        self._delegate = delegate
-        self._listener = listener
-        self._dropped = dropped
-        self._symptoms = symptoms
-        self._own_state = OwnState(table)
+    context: Context
+    config: GossipConfig
+    table: MemberTable
+    _: KW_ONLY
+    envelope: Envelope
+    held_bytes: HeldBytes
+    delegate: Delegate
+    listener: StreamListener
+    symptoms: Symptoms
+
+    def __post_init__(self) -> None:
+        self._own_state = OwnState(self.table)
         self._places = StreamPlaces()
         self._streams: dict[StreamId, Exchange] = {}
-        context.sizes.add("accepted streams", self._places, ACCEPTED_MAX)
-        context.sizes.add("streams", self._streams, ACCEPTED_MAX + OPENED_MAX)
+        self.context.sizes.add("accepted streams", self._places, ACCEPTED_MAX)
+        self.context.sizes.add("streams", self._streams, ACCEPTED_MAX + OPENED_MAX)
         self._last_stream_id = 0
 
     # What happens to a stream.
 
     def opened(self, peer: Address, refusal: str | None) -> StreamId:
         """A peer connected; `refusal`: why it is not let in."""
-        now = self._context.time.now
+        now = self.context.time.now
         stream = self._next_stream()
         if refusal is not None:
             self._refuse(stream, peer, f"its sender {refusal}")
@@ -110,17 +99,17 @@ class Exchanges:
         if giving_way is not None:
             exchange = self._streams[giving_way]
             self._close(exchange)
-            self._dropped.add(
+            self.symptoms.drop(
                 "stream", exchange.peer, "it gives its place to another host or stream"
             )
         refusal = self._places.take(stream, peer.host, now)
         if refusal is not None:
             self._refuse(stream, peer, refusal)
             return stream
-        self._context.metrics.count("memberlist.tcp.accept")
-        reader = StreamReader(self._envelope, accepting=True)
+        self.context.metrics.count("memberlist.tcp.accept")
+        reader = StreamReader(self.envelope, accepting=True)
         self._streams[stream] = Exchange(stream, peer, reader, Inbound(), now)
-        self._context.call_later(self._config.tcp_timeout, self._timed_out, stream)
+        self.context.call_later(self.config.tcp_timeout, self._timed_out, stream)
         return stream
 
     def received(self, stream: StreamId, data: bytes) -> None:
@@ -130,7 +119,7 @@ class Exchanges:
             return
         exchange.bytes_received += len(data)
         exchange.reader.feed(data)
-        self._places.heard(stream, self._context.time.now)
+        self._places.heard(stream, self.context.time.now)
         if self._enforce_byte_limits(exchange):
             self._read(exchange)
 
@@ -145,9 +134,7 @@ class Exchanges:
             self._ended_early(exchange)
 
     def _timed_out(self, stream: StreamId) -> None:
-        exchange = self._streams[stream]
-        self._close(exchange)
-        self._failed(exchange, "i/o timeout")
+        self._abort(self._streams[stream], "i/o timeout")
 
     def _read_next_slice(self, stream: StreamId) -> None:
         self._read(self._streams[stream])
@@ -157,9 +144,9 @@ class Exchanges:
     def join_next(self, run: JoinRun) -> None:
         """Contact the next addresses of a join; if there are none, notify the delegate."""
         for address in run.next_addresses():
-            self._push_pull(address, PushPull(run, self._envelope.keyring.keys[:1]))
+            self._push_pull(address, PushPull(run, self.envelope.keyring.keys[:1]))
         if run.is_over:
-            self._delegate.join_over(run)
+            self.delegate.join_over(run)
 
     def push_pull(self, to: Address, *, member: str | None) -> None:
         """Exchange state with the member at this address; `member`: its name, if it is known."""
@@ -167,63 +154,59 @@ class Exchanges:
 
     def ping_over_tcp(self, probe: Probe) -> None:
         """Ping the probed member over TCP; sets `probe.reached_by_stream` if it answers."""
-        stream = self._open(probe.peer.address, TcpPing(probe), until=probe.deadline)
-        local = self._table.local
+        exchange = self._open(probe.peer.address, probe, until=probe.deadline)
+        local = self.table.local
         ping = Ping(probe.seq, probe.peer.name, local.addr, local.port, local.name)
-        self._write(stream, encode(ping), calling=True)
+        self._write(exchange, encode(ping))
 
     def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:
         """Send a request of the layer above, and wait `timeout` seconds for the answer."""
-        stream = self._open(to, fetch, until=self._context.time.now + timeout)
-        self._write(stream, encode(Ping(0, "", fetch=fetch.request)), calling=True)
+        exchange = self._open(to, fetch, until=self.context.time.now + timeout)
+        self._write(exchange, encode(Ping(0, "", fetch=fetch.request)))
 
     def test(self, to: Address, test: StreamTest, timeout: float) -> None:
         """Send a ping, and wait `timeout` seconds for the ack."""
-        stream = self._open(to, test, until=self._context.time.now + timeout)
-        self._write(stream, encode(test.ping), calling=True)
+        exchange = self._open(to, test, until=self.context.time.now + timeout)
+        self._write(exchange, encode(test.ping))
 
     def _push_pull(self, to: Address, purpose: PushPull) -> None:
-        stream = self._open(to, purpose, until=self._context.time.now + self._config.tcp_timeout)
-        join = purpose.join is not None
-        self._write_state(stream, join=join, calling=True, other_key=purpose.other_key)
+        exchange = self._open(to, purpose, until=self.context.time.now + self.config.tcp_timeout)
+        self._write_state(exchange, join=purpose.join is not None)
 
-    def _open(self, to: Address, purpose: Purpose, *, until: float) -> StreamId:
+    def _open(self, to: Address, purpose: Purpose, *, until: float) -> Exchange:
         stream = self._next_stream()
-        reader = StreamReader(self._envelope, accepting=False)
-        self._streams[stream] = Exchange(stream, to, reader, purpose, self._context.time.now)
-        self._context.metrics.count("memberlist.tcp.connect")
-        self._context.timers.call_at(until, self._timed_out, stream)
-        self._context.effects.append(Connect(stream, to))
-        return stream
+        reader = StreamReader(self.envelope, accepting=False)
+        self._streams[stream] = Exchange(stream, to, reader, purpose, self.context.time.now)
+        self.context.metrics.count("memberlist.tcp.connect")
+        self.context.timers.call_at(until, self._timed_out, stream)
+        self.context.effects.append(Connect(stream, to))
+        return self._streams[stream]
 
     # Writing and reading.
 
-    def _write_state(
-        self, stream: StreamId, *, join: bool, calling: bool, other_key: bytes | None = None
-    ) -> None:
+    def _write_state(self, exchange: Exchange, *, join: bool) -> None:
         # Drop the entries of members that ended long ago. One of them may be back without this node
         # knowing, and the peer would take the old entry for a new leave.
-        self._table.forget_gone(self._context.time.now)
-        state = self._own_state.encode(self._delegate.local_state(), join=join)
-        self._context.metrics.gauge("memberlist.size.local", len(state))
-        if self._envelope.compress:
-            state = self._own_state.compress(state, self._context.time.now, join=join)
-        self._write(stream, state, calling=calling, other_key=other_key)
+        self.table.forget_gone(self.context.time.now)
+        state = self._own_state.encode(self.delegate.local_state(), join=join)
+        self.context.metrics.gauge("memberlist.size.local", len(state))
+        if self.envelope.compress:
+            state = self._own_state.compress(state, self.context.time.now, join=join)
+        self._write(exchange, state)
 
-    def _write(
-        self, stream: StreamId, body: bytes, *, calling: bool, other_key: bytes | None = None
-    ) -> None:
-        # Only the side that has opened the stream writes the label.
+    def _write(self, exchange: Exchange, body: bytes) -> None:
+        purpose = exchange.purpose
         data = seal_stream(
             body,
-            self._envelope,
-            calling=calling,
-            nonce=self._context.nonce,
-            key=other_key,
-            label=self._streams[stream].reader.label,
+            self.envelope,
+            # Only the side that has opened the stream writes the label.
+            calling=not isinstance(purpose, Inbound),
+            nonce=self.context.nonce,
+            key=purpose.other_key if isinstance(purpose, PushPull) else None,
+            label=exchange.reader.label,
         )
-        self._context.effects.append(Write(stream, data))
-        self._context.metrics.count("memberlist.tcp.sent", len(data))
+        self.context.effects.append(Write(exchange.stream, data))
+        self.context.metrics.count("memberlist.tcp.sent", len(data))
 
     def _read(self, exchange: Exchange) -> None:
         """Read a slice of what has arrived, and act on each complete item.
@@ -233,12 +216,9 @@ class Exchanges:
         """
         try:
             items = exchange.reader.read()
-        except EnvelopeError as error:
-            if isinstance(exchange.purpose, Inbound):
-                self._write(exchange.stream, encode(StreamError(str(error))), calling=False)
-            self._unreadable(exchange, error)
-            return
         except WireError as error:
+            if isinstance(error, EnvelopeError) and isinstance(exchange.purpose, Inbound):
+                self._write(exchange, encode(StreamError(str(error))))
             self._unreadable(exchange, error)
             return
         if not self._enforce_byte_limits(exchange):
@@ -262,80 +242,76 @@ class Exchanges:
             if exchange.stream not in self._streams:
                 return
         if exchange.reader.pending:
-            self._context.call_later(SLICE_GAP, self._read_next_slice, exchange.stream)
+            self.context.call_later(SLICE_GAP, self._read_next_slice, exchange.stream)
         elif exchange.end_reason is not None:
             self._ended_early(exchange)
 
     def _unreadable(self, exchange: Exchange, error: WireError) -> None:
         self._close(exchange)
-        self._dropped.add("stream", exchange.peer, error)
+        self.symptoms.drop("stream", exchange.peer, error)
         if isinstance(error, EnvelopeError) and KEY_UNKNOWN in str(error):
-            self._delegate.stream_undecryptable(exchange.peer)
+            self.delegate.stream_undecryptable(exchange.peer)
         self._failed(exchange, str(error))
 
     def _enforce_byte_limits(self, exchange: Exchange) -> bool:
         """Return whether this stream stays open."""
         host = exchange.peer.host
         size = exchange.reader.size
-        self._held_bytes.change(host, size - exchange.held)
+        self.held_bytes.change(host, size - exchange.held)
         exchange.held = size
         # The stream that gives way may be this one, which ends the loop too.
-        while exchange.stream in self._streams and (why := self._held_bytes.refusal(host, size)):
-            closed = self._held_bytes.giving_way(exchange, self._streams.values())
+        while exchange.stream in self._streams and (why := self.held_bytes.refusal(host, size)):
+            closed = self.held_bytes.giving_way(exchange, self._streams.values())
             self._close(closed)
-            self._dropped.add("stream", closed.peer, why)
+            self.symptoms.drop("stream", closed.peer, why)
             self._failed(closed, "too much is being read already")
         return exchange.stream in self._streams
 
     def _state_received(self, exchange: Exchange, user_state: bytes) -> None:
         assert exchange.head is not None
-        if isinstance(exchange.purpose, TcpPing | Fetch | StreamTest):
-            self._close(exchange)
-            self._failed(exchange, "it answered a ping with its state")
+        if isinstance(exchange.purpose, Probe | Fetch | StreamTest):
+            self._abort(exchange, "it answered a ping with its state")
             return
         if isinstance(exchange.purpose, Inbound):
             # The answer goes out before anything is merged, so that a failing merge does not cost
             # the peer its answer (spec/gossip 4.2).
-            self._write_state(exchange.stream, join=exchange.head.join, calling=False)
-        self._context.metrics.sample("memberlist.size.remote", exchange.bytes_received)
-        refusal = self._listener.state_refusal(exchange)
+            self._write_state(exchange, join=exchange.head.join)
+        self.context.metrics.sample("memberlist.size.remote", exchange.bytes_received)
+        refusal = self.listener.state_refusal(exchange)
+        self._close(exchange)
         if refusal is not None:
-            self._close(exchange)
-            self._dropped.add("state", exchange.peer, refusal)
+            self.symptoms.drop("state", exchange.peer, refusal)
             self._failed(exchange, refusal)
             return
-        self._close(exchange)
-        self._listener.state_received(exchange, user_state)
+        self.listener.state_received(exchange, user_state)
 
     def _ping_received(self, exchange: Exchange, ping: Ping) -> None:
-        is_for_this_node = ping.node in ("", self._table.local.name)
+        is_for_this_node = ping.node in ("", self.table.local.name)
         if isinstance(exchange.purpose, Inbound) and is_for_this_node:
             if ping.fetch:
                 self._answer_fetch(exchange, ping.fetch)
             else:
-                ack = Ack(ping.seq, self._listener.stream_pinged(ping, exchange.peer))
-                self._write(exchange.stream, encode(ack), calling=False)
-        self._close(exchange)
-        # For a stream that the peer has opened, a ping is normal, and `_failed` does nothing.
-        self._failed(exchange, "it answered with a ping")
+                ack = Ack(ping.seq, self.listener.stream_pinged(ping, exchange.peer))
+                self._write(exchange, encode(ack))
+        # For a stream that the peer has opened, a ping is normal, and no failure is reported.
+        self._abort(exchange, "it answered with a ping")
 
     def _answer_fetch(self, exchange: Exchange, request: bytes) -> None:
         try:
-            answer = encode_user_stream(self._delegate.answer_fetch(request))
+            answer = encode_user_stream(self.delegate.answer_fetch(request))
         except WireError as error:
-            self._dropped.add("stream", exchange.peer, error)
+            self.symptoms.drop("stream", exchange.peer, error)
         else:
-            self._write(exchange.stream, answer, calling=False)
+            self._write(exchange, answer)
 
     def _message_received(self, exchange: Exchange, payload: bytes) -> None:
         if isinstance(exchange.purpose, Fetch):
             exchange.purpose.answer = payload
             self._close(exchange)
         else:
-            # This is normal on a stream that the peer has opened, for which `_failed` does nothing.
-            self._close(exchange)
-            self._failed(exchange, "it answered with a user message")
-            self._delegate.message_received(payload, exchange.peer)
+            # This is normal on a stream that the peer has opened, for which no failure is reported.
+            self._abort(exchange, "it answered with a user message")
+            self.delegate.message_received(payload, exchange.peer)
 
     def _ack_received(self, exchange: Exchange, ack: Ack) -> None:
         purpose = exchange.purpose
@@ -345,8 +321,8 @@ class Exchanges:
         elif isinstance(purpose, StreamTest):
             purpose.over(ack)
         self._close(exchange)
-        if isinstance(purpose, TcpPing) and ack.seq == purpose.probe.seq:
-            purpose.probe.reached_by_stream = True
+        if isinstance(purpose, Probe) and ack.seq == purpose.seq:
+            purpose.reached_by_stream = True
         elif isinstance(purpose, PushPull):
             self._failed(exchange, "it answered with an ack")
 
@@ -354,7 +330,7 @@ class Exchanges:
         self._close(exchange)
         if not self._tries_another_key(exchange, reason):
             if KEY_UNKNOWN in reason:
-                self._delegate.stream_undecryptable(exchange.peer)
+                self.delegate.stream_undecryptable(exchange.peer)
             self._failed(exchange, f"remote error: {reason}")
 
     def _tries_another_key(self, exchange: Exchange, error: str) -> bool:
@@ -367,10 +343,10 @@ class Exchanges:
             not isinstance(purpose, PushPull)
             or purpose.join is None
             or KEY_UNKNOWN not in error
-            or not self._envelope.seals
+            or not self.envelope.seals
         ):
             return False
-        for key in self._envelope.keyring.keys:
+        for key in self.envelope.keyring.keys:
             if key not in purpose.tried_keys:
                 self._push_pull(exchange.peer, PushPull(purpose.join, (*purpose.tried_keys, key)))
                 return True
@@ -382,15 +358,15 @@ class Exchanges:
         """Report that a stream opened by this node brought nothing."""
         match exchange.purpose:
             case PushPull(join=None):
-                self._symptoms.exchange_failed()
-                self._context.log.warning("State exchange with %s failed: %s", exchange.peer, why)
+                self.symptoms.exchange_failed()
+                self.context.log.warning("State exchange with %s failed: %s", exchange.peer, why)
             case PushPull(join=run):
                 assert run is not None
                 run.failed(f"Failed to join {exchange.peer.host}: {why}")
                 self.join_next(run)
             case StreamTest(_, over):
                 over(why)
-            case Inbound() | TcpPing() | Fetch():
+            case Inbound() | Probe() | Fetch():
                 # Nobody here waits for an inbound stream, a probe ends by its own timer, and
                 # `_forget` has told the fetch already.
                 pass
@@ -401,26 +377,30 @@ class Exchanges:
         self._forget(exchange)
         self._failed(exchange, exchange.end_reason)
 
+    def _abort(self, exchange: Exchange, why: str) -> None:
+        self._close(exchange)
+        self._failed(exchange, why)
+
     def _close(self, exchange: Exchange) -> None:
         self._forget(exchange)
-        self._context.effects.append(Close(exchange.stream))
+        self.context.effects.append(Close(exchange.stream))
 
     def _forget(self, exchange: Exchange) -> None:
         """Forget a stream, free its place, bytes and timers, and tell a fetch that it is over."""
         del self._streams[exchange.stream]
         if isinstance(exchange.purpose, PushPull):
-            elapsed = self._context.time.now - exchange.opened_at
-            self._context.metrics.sample("memberlist.pushPullNode", elapsed)
+            elapsed = self.context.time.now - exchange.opened_at
+            self.context.metrics.sample("memberlist.pushPullNode", elapsed)
         self._places.give_back(exchange.stream)
-        self._held_bytes.change(exchange.peer.host, -exchange.held)
-        self._context.timers.cancel_call(self._timed_out, exchange.stream)
-        self._context.timers.cancel_call(self._read_next_slice, exchange.stream)
+        self.held_bytes.change(exchange.peer.host, -exchange.held)
+        self.context.timers.cancel_call(self._timed_out, exchange.stream)
+        self.context.timers.cancel_call(self._read_next_slice, exchange.stream)
         if isinstance(exchange.purpose, Fetch):
             exchange.purpose.over(exchange.purpose)
 
     def _refuse(self, stream: StreamId, peer: Address, why: str) -> None:
-        self._dropped.add("stream", peer, why)
-        self._context.effects.append(Close(stream))
+        self.symptoms.drop("stream", peer, why)
+        self.context.effects.append(Close(stream))
 
     def _next_stream(self) -> StreamId:
         self._last_stream_id += 1

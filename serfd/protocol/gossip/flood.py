@@ -7,6 +7,7 @@ gets four copies, over different links.
 
 import math
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from itertools import cycle, islice
 
 from serfd.base.bounded import BoundedMap
@@ -31,19 +32,23 @@ RELAYED_MAX = 256
 """Events of others in one round; further ones are gossiped as usual."""
 
 
+@dataclass(eq=False, repr=False)
 class Flood:
     """The events that wait for the next round."""
 
-    def __init__(self, context: Context, table: MemberTable, round_due: Callable[[], None]) -> None:
-        """A timer calls `round_due`, which must send what `take_round` returns."""
-        self._round_due = round_due
-        self._context = context
-        self._table = table
+    context: Context
+    table: MemberTable
+    round_due: Callable[[], None]
+    """A timer calls it, and it must send what `take_round` returns."""
+
+    def __post_init__(self) -> None:
         self._bucket = Bucket(RATE, BURST)
         self._ends_at = self._round_sent_at = -math.inf
         self._own: list[bytes] = []
         self._relayed: list[bytes] = []
-        self.recent: BoundedMap[bytes, None] = context.sizes.mapping("flooded events", RELAYED_MAX)
+        self.recent: BoundedMap[bytes, None] = self.context.sizes.mapping(
+            "flooded events", RELAYED_MAX
+        )
         """The latest events, whose copies need not be decoded."""
 
     def __len__(self) -> int:
@@ -51,7 +56,7 @@ class Flood:
 
     def takes(self, message: bytes, *, is_own: bool) -> bool:
         """Count an event. Return whether it is part of a flood, and will be sent from here."""
-        now = self._context.time.now
+        now = self.context.time.now
         if not self._bucket.take(now):
             # The flood lasts until the bucket has had time to fill up again.
             self._ends_at = now + BURST / RATE
@@ -59,8 +64,8 @@ class Flood:
             return False
         (self._own if is_own else self._relayed).append(message)
         self.recent[message] = None
-        if not self._context.timers.is_set(self._round_due):
-            self._context.timers.call_at(max(now, self._round_sent_at + INTERVAL), self._round_due)
+        if not self.context.timers.is_set(self.round_due):
+            self.context.timers.call_at(max(now, self._round_sent_at + INTERVAL), self.round_due)
         return True
 
     def take_round(self, lost_at: float) -> Iterator[tuple[list[bytes], list[Address]]]:
@@ -70,17 +75,17 @@ class Flood:
         """
         # A round that is a little late does not delay the next.
         self._round_sent_at = max(
-            self._round_sent_at + INTERVAL, self._context.time.now - INTERVAL / 2
+            self._round_sent_at + INTERVAL, self.context.time.now - INTERVAL / 2
         )
         own, self._own = self._own[:OWN_PER_ROUND], self._own[OWN_PER_ROUND:]
         relayed, self._relayed = self._relayed, []
         if self._own:
-            self._context.timers.call_at(self._round_sent_at + INTERVAL, self._round_due)
-        here = self._table.local.address
-        others = {peer.address for peer in self._table if peer.is_present} - {here}
+            self.context.timers.call_at(self._round_sent_at + INTERVAL, self.round_due)
+        here = self.table.local.address
+        others = {peer.address for peer in self.table if peer.is_present} - {here}
         # The other members by address, beginning after this node and wrapping around.
         ring = sorted(others, key=lambda address: (address < here, address))
-        copies = SPARE_COPIES * (2 if self._context.time.now < lost_at + LOSSY_FOR else 1)
+        copies = SPARE_COPIES * (2 if self.context.time.now < lost_at + LOSSY_FOR else 1)
         # This node's own events go to everybody. Spare copies of all events go to the first members
         # of the ring; if there are too few members, some get several.
         yield own, ring

@@ -38,7 +38,7 @@ asked confirms the rumour. From here, constant rumours would take eight years to
 `NEWCOMER_MAX`."""
 
 
-class Reach:
+class IncarnationLimits:
     """Decides which incarnations are believed because of a rumour.
 
     Each method returns why one is not believed, or None.

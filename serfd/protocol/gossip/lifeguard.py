@@ -115,11 +115,11 @@ class Suspicion:
 
     __slots__ = (
         "_answer_by",
-        "_confirmations",
         "_confirmations_needed",
         "_timeout_max",
         "_timeout_min",
         "accusers",
+        "confirmations",
         "connectivity_checked_at",
         "last_ping_seq",
         "started",
@@ -130,7 +130,8 @@ class Suspicion:
     ) -> None:
         """`needed`: confirmations after which the timeout is `timeout_min`."""
         self.accusers = [accuser]
-        self._confirmations = 0
+        self.confirmations = 0
+        """The number of other accusers, at most as many as are needed."""
         self._confirmations_needed = max(0, needed)
         self._timeout_min = timeout_min
         self._timeout_max = timeout_max
@@ -146,7 +147,7 @@ class Suspicion:
         If no other member accuses it, or no probe was answered since, this node may be the one that
         is not heard: its accusation was lost, and the suspect has had no chance to refute.
         """
-        return self.last_ping_seq is None and (not self._confirmations or acked_at <= self.started)
+        return self.last_ping_seq is None and (not self.confirmations or acked_at <= self.started)
 
     def ask(self, seq: int, now: float, *, patience: float) -> None:
         """Note that the suspect was pinged; its answer may take `patience` seconds."""
@@ -164,14 +165,9 @@ class Suspicion:
         self.last_ping_seq = None
 
     @property
-    def confirmations(self) -> int:
-        """The number of other accusers, at most as many as are needed."""
-        return self._confirmations
-
-    @property
     def is_confirmed(self) -> bool:
         """Whether there are as many other accusers as are needed."""
-        return self._confirmations >= self._confirmations_needed
+        return self.confirmations >= self._confirmations_needed
 
     @property
     def deadline(self) -> float:
@@ -179,7 +175,7 @@ class Suspicion:
         if self._confirmations_needed == 0:
             return self.started + self._timeout_min
         spread = self._timeout_max - self._timeout_min
-        share = math.log(self._confirmations + 1) / math.log(self._confirmations_needed + 1)
+        share = math.log(self.confirmations + 1) / math.log(self._confirmations_needed + 1)
         timeout = _rounded_down(self._timeout_max - spread * share)
         return self.started + max(self._timeout_min, timeout)
 
@@ -188,5 +184,5 @@ class Suspicion:
         if self.is_confirmed or accuser in self.accusers:
             return False
         self.accusers.append(accuser)
-        self._confirmations += 1
+        self.confirmations += 1
         return True

@@ -5,6 +5,7 @@ The rules of SWIM's dissemination with incarnations (SWIM section 4.2), in membe
 """
 
 from collections.abc import Callable, Iterator
+from dataclasses import KW_ONLY, dataclass
 from functools import lru_cache
 from random import Random
 
@@ -27,7 +28,7 @@ from serfd.protocol.gossip.decisions import (
     SuspectDecision,
     Suspected,
 )
-from serfd.protocol.gossip.incarnations import LEAP_MAX, OWN_LEAP_MAX, Reach, after
+from serfd.protocol.gossip.incarnations import LEAP_MAX, OWN_LEAP_MAX, IncarnationLimits, after
 from serfd.protocol.gossip.peer import ADDRESS_SIZES, Peer, State, versions_misfit
 from serfd.protocol.wire.gomsgpack import as_bytes
 from serfd.protocol.wire.swim_messages import Alive, Dead, NodeState, Suspect, name_fault
@@ -59,32 +60,25 @@ _STALE = Ignored("nothing new")
 _UNKNOWN = Ignored("the member is not known")
 
 
+@dataclass(eq=False, repr=False)
 class MemberTable:
     """All members that gossip knows of, and the order in which they are probed."""
 
-    def __init__(
-        self,
-        local: Peer,
-        *,
-        reclaim_time: float,
-        forget_after: float,
-        upgraded: Callable[[str], None] = lambda name: None,
-        members_max: int = MEMBERS_MAX,
-    ) -> None:
-        """`reclaim_time`: seconds after which a dead member's name may move to another address.
+    local: Peer
+    _: KW_ONLY
+    reclaim_time: float
+    """Seconds after which a dead member's name may move to another address."""
+    forget_after: float
+    """Seconds after which members that died or left are forgotten."""
+    upgraded: Callable[[str], None] = lambda name: None
+    """Is called when a member announces other versions, which is not an event."""
+    members_max: int = MEMBERS_MAX
 
-        `forget_after`: seconds after which members that died or left are forgotten. `upgraded` is
-        called when a member announces other versions, which is not an event.
-        """
-        self._upgraded = upgraded
-        self.local = local
+    def __post_init__(self) -> None:
         self._moved_from: tuple[bytes, int] | None = None
-        self._forget_after = forget_after
-        self._members_max = members_max
-        self._reclaim_time = reclaim_time
-        self._reach = Reach()
-        self._peers: dict[str, Peer] = {local.name: local}
-        self._order: list[Peer] = [local]
+        self._limits = IncarnationLimits()
+        self._peers: dict[str, Peer] = {self.local.name: self.local}
+        self._order: list[Peer] = [self.local]
         self.tombstones: BoundedMap[str, int] = BoundedMap(TOMBSTONES_MAX)
         """The highest known incarnation of each member that has ended and left the table."""
         self._probe_index = 0
@@ -140,7 +134,7 @@ class MemberTable:
         self.version += 1
         self.local.meta = meta
         self.local.incarnation = after(self.local.incarnation)
-        return self._own_alive()
+        return self.local.as_alive()
 
     def move_self(self, addr: bytes) -> Alive:
         """Set this node's address, at the next incarnation. Return the rumour to spread."""
@@ -159,7 +153,7 @@ class MemberTable:
         """Answer a rumour about this node with a higher incarnation (SWIM section 4.2)."""
         self.version += 1
         self.local.incarnation = after(max(self.local.incarnation, incarnation))
-        return self._own_alive()
+        return self.local.as_alive()
 
     def alive(
         self,
@@ -225,7 +219,7 @@ class MemberTable:
             return _STALE
         if peer is self.local:
             return _STALE if self.leaving else self._refute_or_doubt(rumour.incarnation, now)
-        fault = self._reach.accusation(rumour.incarnation, peer.incarnation)
+        fault = self._limits.accusation(rumour.incarnation, peer.incarnation)
         if fault is not None:
             return Doubted(peer, fault)
         if peer.state is State.SUSPECT:
@@ -246,7 +240,7 @@ class MemberTable:
         # While this node leaves, it goes on below: that is how `leave` applies its own farewell.
         if peer is self.local and not self.leaving:
             return self._refute_or_doubt(rumour.incarnation, now)
-        fault = self._reach.accusation(rumour.incarnation, peer.incarnation)
+        fault = self._limits.accusation(rumour.incarnation, peer.incarnation)
         if fault is not None:
             return Doubted(peer, fault)
         peer.incarnation = rumour.incarnation
@@ -271,17 +265,17 @@ class MemberTable:
             # With the entry just below its word, the caller's next step, which treats that word as
             # a rumour, finds it new and within reach.
             peer.incarnation = incarnation - 1
-            self._reach.allow_step(name, now)
+            self._limits.allow_step(name, now)
         return None
 
-    def is_credible(self, rumour: Dead, now: float) -> bool:
+    def is_credible(self, rumour: Dead) -> bool:
         """Whether a rumour is about a present member, not outdated, and within reach."""
         peer = self._peers.get(rumour.node)
         return (
             peer is not None
             and peer.is_present
             and rumour.incarnation >= peer.incarnation
-            and self._reach.accusation(rumour.incarnation, peer.incarnation) is None
+            and self._limits.accusation(rumour.incarnation, peer.incarnation) is None
         )
 
     def remove(self, peer: Peer, now: float) -> None:
@@ -320,9 +314,9 @@ class MemberTable:
         if peer.state is State.LEFT:
             return True
         if peer.state is State.DEAD:
-            return now - peer.changed_at >= self._reclaim_time
+            return now - peer.changed_at >= self.reclaim_time
         # A present member's name may move only if a dead one's would not be reserved either.
-        return self._reclaim_time == 0
+        return self.reclaim_time == 0
 
     # Choosing members.
 
@@ -395,20 +389,18 @@ class MemberTable:
 
     def _refute_or_doubt(self, incarnation: int, now: float) -> Doubted | Refute:
         """Decide about a rumour that is wrong about this node."""
-        fault = self._reach.about_self(incarnation, self.local.incarnation, now)
+        fault = self._limits.about_self(incarnation, self.local.incarnation, now)
         return Refute(incarnation) if fault is None else Doubted(self.local, fault)
 
     def _alive_about_self(self, rumour: Alive, now: float) -> Ignored | Doubted | Refute:
         local = self.local
         if rumour.incarnation < local.incarnation:
             return _STALE
-        if rumour.incarnation == local.incarnation and self._is_own(rumour):
+        is_own = rumour.meta == local.meta and rumour.vsn == local.versions
+        if rumour.incarnation == local.incarnation and is_own:
             return _STALE
         # A higher incarnation, or this one with other tags or versions, is from an earlier life.
         return self._refute_or_doubt(rumour.incarnation, now)
-
-    def _is_own(self, rumour: Alive) -> bool:
-        return rumour.meta == self.local.meta and rumour.vsn == self.local.versions
 
     def _objection(
         self,
@@ -430,7 +422,7 @@ class MemberTable:
         if rumour.incarnation > LEAP_MAX and (rumour.node != self.local.name or is_elsewhere):
             # At a new address, incarnations start again, as for an unknown member.
             held = None if peer is None or is_elsewhere else peer.incarnation
-            fault = self._reach.alive(rumour.node, rumour.incarnation, held, now)
+            fault = self._limits.alive(rumour.node, rumour.incarnation, held, now)
             if fault is not None:
                 # A doubted member is asked, which needs a known address.
                 return (
@@ -445,7 +437,7 @@ class MemberTable:
     def _admit(self, rumour: Alive, now: float, rng: Random) -> Peer | None:
         """Make the entry of a member that was unknown; None if there is no room."""
         size = self.size + _size(rumour.node, rumour.addr, rumour.meta)
-        if len(self._order) >= self._members_max or size > STATE_SIZE_MAX:
+        if len(self._order) >= self.members_max or size > STATE_SIZE_MAX:
             return None
         self.size = size
         peer = Peer(rumour.node, rumour.addr, _shared_port(rumour.port), rumour.meta, rumour.vsn)
@@ -486,16 +478,10 @@ class MemberTable:
         peer.meta = rumour.meta
         if rumour.vsn != peer.versions:
             peer.versions = rumour.vsn
-            self._upgraded(peer.name)
+            self.upgraded(peer.name)
         if peer.state is not State.ALIVE:
             self._enter(peer, State.ALIVE, now)
         return Revived(peer, joined, before)
-
-    def _own_alive(self) -> Alive:
-        local = self.local
-        return Alive(
-            local.incarnation, local.name, local.addr, local.port, local.meta, local.versions
-        )
 
     def _enter(self, peer: Peer, state: State, now: float) -> None:
         self.present += (state <= _SUSPECT) - (peer.state <= _SUSPECT)
@@ -556,7 +542,7 @@ class MemberTable:
 
     def _is_due_to_be_forgotten(self, peer: Peer, now: float) -> bool:
         is_gone = not peer.is_present and peer is not self.local
-        return is_gone and peer.changed_at < now - self._forget_after
+        return is_gone and peer.changed_at < now - self.forget_after
 
     def _choose_silent(self, rng: Random) -> Peer | None:
         """Return a random member that has never answered this node, if one is found quickly."""

@@ -33,8 +33,7 @@ from serfd.protocol.gossip.allow_list import AllowList, is_private
 from serfd.protocol.gossip.contact import Contact
 from serfd.protocol.gossip.delegate import Delegate
 from serfd.protocol.gossip.disputes import Disputes
-from serfd.protocol.gossip.dropped_input import DroppedInput
-from serfd.protocol.gossip.exchange import Exchange, Fetch
+from serfd.protocol.gossip.exchange import Exchange
 from serfd.protocol.gossip.exchanges import Exchanges
 from serfd.protocol.gossip.flood import LOSSY_FOR
 from serfd.protocol.gossip.join import JoinRun
@@ -95,9 +94,8 @@ class Memberlist:
         self._allow_list = allow_list
         self._codec = PacketCodec(envelope)
         self.local = Peer(name, addr, port, delegate.node_meta(), versions)
-        self._dropped = DroppedInput(context)
-        self._held_bytes = HeldBytes()
-        context.sizes.add("bytes of streams", lambda: self._held_bytes.total, HELD_MAX)
+        held_bytes = HeldBytes()
+        context.sizes.add("bytes of streams", lambda: held_bytes.total, HELD_MAX)
         self._acks = acks = AwaitedAcks(context)
         self.symptoms = Symptoms(context)
         self.lag = Lag(context)
@@ -114,53 +112,44 @@ class Memberlist:
             config,
             table,
             serf_members=serf_members,
-            seal_overhead=self._codec.overhead,
+            seal_overhead=envelope.overhead,
             broadcast_timeout=broadcast_timeout,
             delegate=delegate,
             gossip_due=self._gossip,
             flood_due=self._flood,
         )
-        self._sender = Sender(
-            context,
-            self._codec,
-            self.outbox,
-        )
-        self._exchanges = Exchanges(
+        self.sender = Sender(context, self._codec, self.outbox)
+        self.exchanges = Exchanges(
             context,
             config,
             table,
             envelope=envelope,
-            held=self._held_bytes,
+            held_bytes=held_bytes,
             delegate=delegate,
             listener=self,
-            dropped=self._dropped,
             symptoms=self.symptoms,
         )
-        self._prober = Prober(
+        self.prober = Prober(
             context,
             config,
             table,
             acks=acks,
             pacing=self.pacing,
-            sender=self._sender,
-            streams=self._exchanges,
+            sender=self.sender,
+            streams=self.exchanges,
             delegate=delegate,
-            dropped=self._dropped,
             symptoms=self.symptoms,
             lag=self.lag,
-            probe_due=self._probe,
-            accuse=self._accuse,
-            heard_again=self._heard_again,
-            suspect_reached=self._suspect_reached,
+            listener=self,
         )
-        self.state_requests = StateRequests(context, config, table, self._exchanges, self.lag)
+        self.state_requests = StateRequests(context, config, table, self.exchanges, self.lag)
         self.contact = Contact(
             context,
             config,
             table,
             acks=acks,
             pacing=self.pacing,
-            prober=self._prober,
+            prober=self.prober,
             requests=self.state_requests,
             lag=self.lag,
         )
@@ -169,12 +158,12 @@ class Memberlist:
             config,
             acks=acks,
             pacing=self.pacing,
-            prober=self._prober,
-            exchanges=self._exchanges,
+            prober=self.prober,
+            exchanges=self.exchanges,
             lag=self.lag,
             decided=self._dispute_decided,
         )
-        self._rumours = Rumours(
+        self.rumours = Rumours(
             context,
             config,
             table,
@@ -182,38 +171,37 @@ class Memberlist:
             pacing=self.pacing,
             allow_list=allow_list,
             outbox=self.outbox,
-            prober=self._prober,
+            prober=self.prober,
             requests=self.state_requests,
             contact=self.contact,
             disputes=self.disputes,
             delegate=delegate,
-            dropped=self._dropped,
             symptoms=self.symptoms,
         )
         self.merges = Merges(
             context,
             config,
             table,
-            rumours=self._rumours,
-            prober=self._prober,
+            rumours=self.rumours,
+            prober=self.prober,
             outbox=self.outbox,
             contact=self.contact,
-            joins=self._exchanges,
+            exchanges=self.exchanges,
             requests=self.state_requests,
-            held=self._held_bytes,
+            held_bytes=held_bytes,
             delegate=delegate,
         )
-        self.conflicts = self._rumours.conflicts
-        self.suspects = self._rumours.suspects
+        self.conflicts = self.rumours.conflicts
+        self.suspects = self.rumours.suspects
         """The names of all suspects; a view that follows their changes."""
-        self.awareness = self._prober.awareness
+        self.awareness = self.prober.awareness
 
     def start(self) -> None:
         """Become alive. Call once, before any input."""
-        self._rumours.spread(self.table.start(self._context.time.now))
+        self.rumours.spread(self.table.start(self._context.time.now))
         self._context.metrics.count("memberlist.msg.alive")
         self._delegate.members_joined((self.local,))
-        self._prober.start()
+        self.prober.start()
         self.state_requests.start()
 
     # Inputs.
@@ -223,11 +211,11 @@ class Memberlist:
         try:
             messages, faults = self._codec.open(data)
         except WireError as error:
-            self.drop("packet", source, error)
+            self.symptoms.drop("packet", source, error)
             return
         # A packet that this node has passed to itself does not show that UDP arrives.
         is_own = isinstance(source, OwnAddress)
-        self._prober.packet_started(is_own=is_own)
+        self.prober.packet_started(is_own=is_own)
         refusal = None if is_own else self._refusal_of_sender(source.host)
         for message in messages:
             # Pings are allowed from everywhere, and a member may have several addresses.
@@ -235,25 +223,15 @@ class Memberlist:
                 self._handle(message, source, len(data))
             else:
                 self._note_refused(source.host)
-                self.drop("message", source, f"its sender {refusal}")
+                self.symptoms.drop("message", source, f"its sender {refusal}")
         for fault in faults:
-            self.drop("message", source, fault)
-
-    def packet_unsent(self, to: Address) -> None:
-        """The system refused to send a datagram there."""
-        self._prober.unsent(to)
+            self.symptoms.drop("message", source, fault)
 
     def stream_opened(self, peer: Address) -> StreamId:
         refusal = self._refusal_of_sender(peer.host)
         if refusal is not None:
             self._note_refused(peer.host)
-        return self._exchanges.opened(peer, refusal)
-
-    def stream_received(self, stream: StreamId, data: bytes) -> None:
-        self._exchanges.received(stream, data)
-
-    def stream_closed(self, stream: StreamId, error: str | None) -> None:
-        self._exchanges.closed(stream, error)
+        return self.exchanges.opened(peer, refusal)
 
     def wake(self) -> None:
         """Time passed: do what is due."""
@@ -275,77 +253,49 @@ class Memberlist:
         """Exchange state with each address; the delegate's `join_over` gets the outcome."""
         run = JoinRun(addresses, handle, refusal=self._allow_list.refusal)
         self.contact.count_joins(1)
-        self._exchanges.join_next(run)
+        self.exchanges.join_next(run)
 
     def update_meta(self, handle: Hashable | None) -> None:
         """Announce changed metadata; the handle is over when it was gossiped."""
         before = copy(self.local)
         if handle is not None:
             self.outbox.await_broadcast(handle)
-        self._rumours.spread(self.table.update_self(self._delegate.node_meta()), handle=handle)
+        self.rumours.spread(self.table.update_self(self._delegate.node_meta()), handle=handle)
         self._context.metrics.count("memberlist.msg.alive")
         self._delegate.member_updated(self.local, before)
 
     def move(self, addr: bytes) -> None:
         """Announce a new address. Other members settle that as a name conflict."""
         before = copy(self.local)
-        self._rumours.spread(self.table.move_self(addr))
+        self.rumours.spread(self.table.move_self(addr))
         self._delegate.member_updated(self.local, before)
         self.state_requests.ask_any_soon(with_another=True)
 
     def leave(self, handle: Hashable) -> None:
         """Declare this node as left; the handle is over when that was gossiped."""
         farewell = self.table.leave(self._context.time.now)
-        self._rumours.spread(farewell, handle=handle)
+        self.rumours.spread(farewell, handle=handle)
         self._context.metrics.count("memberlist.msg.dead")
         self._delegate.member_left(self.local)
         self.outbox.await_broadcast(handle)
-
-    def prune(self, name: str) -> None:
-        """Forget a member that the layer above has pruned, until the member itself is heard."""
-        self._rumours.prune(name)
 
     def measure_round_trip(self, peer: Peer) -> None:
         """Ping a member, only so that `pacing` learns the round trip."""
         seq = self._acks.new_seq()
         self.pacing.sent(seq, peer)
-        self._prober.ping(seq, peer.name, peer.address)
-
-    def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:
-        """Send a request on a stream; the peer's delegate answers it in `answer_fetch`."""
-        self._exchanges.fetch(to, fetch, timeout)
-
-    def send_user(self, payload: bytes, to: Address) -> None:
-        self._sender.send_user(payload, to)
-
-    def may_answer(self, source: Address) -> bool:
-        """Whether the packet that is being handled may still lead to a packet from this node."""
-        return self._prober.may_answer(source)
-
-    def drop(self, what: str, source: Address, why: object) -> None:
-        self._dropped.add(what, source, why)
+        self.prober.ping(seq, peer.name, peer.address)
 
     # What it knows.
 
     @property
     def is_lossy(self) -> bool:
         """Whether a probe's direct ping has gone unanswered recently."""
-        return self._context.time.now < self._prober.ack_missed_at + LOSSY_FOR
+        return self._context.time.now < self.prober.ack_missed_at + LOSSY_FOR
 
     @property
     def health_score(self) -> int:
         """The local health score; 0 is healthy (spec/gossip 7.1)."""
         return self.awareness.score
-
-    @property
-    def dropped(self) -> int:
-        """The number of packets, messages and streams that were dropped."""
-        return self._dropped.count
-
-    @property
-    def oversized(self) -> int:
-        """The number of packets that were not sent because they were longer than any datagram."""
-        return self._sender.oversized
 
     def is_stranger(self, host: str) -> bool:
         """Whether this node refuses a sender for being public and no member (spec/gossip 5.8)."""
@@ -399,6 +349,27 @@ class Memberlist:
         """Return the payload of the ack to a ping over TCP; only a subclass has one."""
         return b""
 
+    # What probes bring (`prober.ProbeListener`).
+
+    def probe_due(self) -> None:
+        self.prober.probe_next()
+        self.contact.probe_due()
+
+    def probe_failed(self, accusation: Suspect) -> None:
+        self._suspect(accusation, self.local.address)
+
+    def heard_again(self) -> None:
+        self.rumours.heard_again()
+
+    def suspect_reached(self, peer: Peer) -> None:
+        """Exchange state with a suspect, so that TCP carries the suspicion and its refutation.
+
+        n1 gets no UDP, and suspects n2. n2 learns of that from n1's state, after it has sent its
+        own. So n1 needs a second exchange to hear the refutation.
+        """
+        self.state_requests.ask(peer.address, peer.name)
+        self.state_requests.ask_any_soon()
+
     # Steps.
 
     def _refusal_of_sender(self, host: str) -> str | None:
@@ -410,28 +381,9 @@ class Memberlist:
         if self._allow_list.refuses_strangers:
             self.symptoms.stranger_refused(unmap_host(host))
 
-    def _probe(self) -> None:
-        self._prober.probe_next()
-        self.contact.probe_due()
-
-    def _accuse(self, accusation: Suspect) -> None:
-        self._suspect(accusation, self.local.address)
-
     def _flood(self) -> None:
-        for parts, to in self.outbox.flood_round(self._prober.ack_missed_at):
-            self._sender.send(parts, to)
-
-    def _heard_again(self) -> None:
-        self._rumours.heard_again()
-
-    def _suspect_reached(self, peer: Peer) -> None:
-        """Exchange state with a suspect, so that TCP carries the suspicion and its refutation.
-
-        n1 gets no UDP, and suspects n2. n2 learns of that from n1's state, after it has sent its
-        own. So n1 needs a second exchange to hear the refutation.
-        """
-        self.state_requests.ask(peer.address, peer.name)
-        self.state_requests.ask_any_soon()
+        for parts, to in self.outbox.flood_round(self.prober.ack_missed_at):
+            self.sender.send(parts, to)
 
     def _dispute_decided(self) -> None:
         self.merges.finish_decided()
@@ -445,22 +397,22 @@ class Memberlist:
         elif type(message) is Ack:
             self._acked(message, source)
         elif type(message) is Alive:
-            self._rumours.alive(message, source)
+            self.rumours.alive(message, source)
             self.contact.may_be_back(message.node)
         elif type(message) is Dead:
-            self._rumours.dead(message, source)
+            self.rumours.dead(message, source)
         elif type(message) is Suspect:
             self._suspect(message, source)
         elif type(message) is IndirectPing:
-            self._prober.relay_ping(message, source)
+            self.prober.relay_ping(message, source)
         else:
             assert type(message) is Nack
-            self._prober.nacked(message.seq)
+            self.prober.nacked(message.seq)
             self.disputes.nacked(message.seq)
 
     def _pinged(self, ping: Ping, source: Address, packet_size: int) -> None:
         """Answer an ordinary ping. A subclass takes the pings that have extra fields."""
-        self._prober.answer_ping(ping, source)
+        self.prober.answer_ping(ping, source)
         # This node would ask a stranger for its state, and so make it a member.
         if ping.node == self.local.name and self.is_stranger(source.host):
             self._note_refused(source.host)
@@ -469,7 +421,7 @@ class Memberlist:
 
     def _suspect(self, rumour: Suspect, source: Address) -> None:
         """Take a suspicion, this node's own or another's. A subclass may also act on it."""
-        self._rumours.suspect(rumour, source)
+        self.rumours.suspect(rumour, source)
 
     def _acked(self, ack: Ack, source: Address) -> None:
         peer = self.pacing.acked(ack)
@@ -479,7 +431,7 @@ class Memberlist:
         try:
             self._acks.received(ack)
         except WireError as error:  # The answer in its payload is invalid.
-            self.drop("message", source, error)
+            self.symptoms.drop("message", source, error)
 
     def _gossip(self) -> None:
         self.outbox.round_started()
@@ -488,7 +440,7 @@ class Memberlist:
             config.gossip_nodes, died_after=self._context.time.now - config.gossip_to_the_dead_time
         )
         for peer in peers:
-            self._sender.send_gossip(peer)
+            self.sender.send_gossip(peer)
         # With no peer to send to, wait until a member appears.
         if peers:
             self.outbox.schedule()

@@ -5,7 +5,7 @@ the members that it would revive have answered or stayed silent.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol
+from dataclasses import KW_ONLY, dataclass
 
 from serfd.base.limits import HostShares
 from serfd.config.settings import GossipConfig
@@ -14,8 +14,8 @@ from serfd.protocol.gossip.contact import Contact
 from serfd.protocol.gossip.delegate import Delegate
 from serfd.protocol.gossip.disputes import Dispute
 from serfd.protocol.gossip.exchange import Exchange, Inbound, PushPull
+from serfd.protocol.gossip.exchanges import Exchanges
 from serfd.protocol.gossip.incarnations import LEAP_MAX
-from serfd.protocol.gossip.join import JoinRun
 from serfd.protocol.gossip.member_table import MemberTable
 from serfd.protocol.gossip.outbox import Outbox
 from serfd.protocol.gossip.peer import Peer, State, versions_misfit
@@ -68,10 +68,8 @@ class Growth:
         """Whether to exchange state once more; `present`: how many members are present now."""
         grown_since_asked = 0
         if merge.asked:
-            grown_since_asked, self._present_when_asked = (
-                present - self._present_when_asked,
-                present,
-            )
+            grown_since_asked = present - self._present_when_asked
+            self._present_when_asked = present
         return (
             merge.join is not None
             or present - merge.present >= NEW_MEMBERS_MANY
@@ -108,10 +106,11 @@ class Merge:
         self.peer = exchange.peer
         self.asked = isinstance(purpose, PushPull)
         """Whether this node asked for the state, rather than the peer pushing it."""
-        self.join = purpose.join if isinstance(purpose, PushPull) else None
-        self.member = purpose.member if isinstance(purpose, PushPull) else None
+        request = purpose if isinstance(purpose, PushPull) else PushPull(join=None)
+        self.join = request.join
+        self.member = request.member
         """The name of the member whose state it is, if it is known."""
-        self.other_key = purpose.other_key if isinstance(purpose, PushPull) else None
+        self.other_key = request.other_key
         self.with_join = exchange.head.join
         # In reverse, so that merged states are freed.
         self._states = exchange.states[::-1]
@@ -138,46 +137,28 @@ class Merge:
         return taken
 
 
-class Joins(Protocol):
-    """Continues joins."""
-
-    def join_next(self, run: JoinRun) -> None:
-        """Contact the next addresses of a join, or report it as over."""
-
-
+@dataclass(eq=False, repr=False)
 class Merges:
     """The states that wait to be merged, and the one that is being merged."""
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        table: MemberTable,
-        *,
-        rumours: Rumours,
-        prober: Prober,
-        contact: Contact,
-        outbox: Outbox,
-        joins: Joins,
-        requests: StateRequests,
-        held: HeldBytes,
-        delegate: Delegate,
-    ) -> None:
-        self._context = context
-        self._config = config
-        self._table = table
-        self._rumours = rumours
-        self._prober = prober
-        self._contact = contact
-        self._outbox = outbox
-        self._joins = joins
-        self._requests = requests
-        self._held_bytes = held
-        self._delegate = delegate
+    context: Context
+    config: GossipConfig
+    table: MemberTable
+    _: KW_ONLY
+    rumours: Rumours
+    prober: Prober
+    contact: Contact
+    outbox: Outbox
+    exchanges: Exchanges
+    requests: StateRequests
+    held_bytes: HeldBytes
+    delegate: Delegate
+
+    def __post_init__(self) -> None:
         self._waiting: list[Merge] = []
         self._disputed: list[Merge] = []
         """The states that are merged, except for members that have to answer first."""
-        context.sizes.add(
+        self.context.sizes.add(
             "states to merge", lambda: len(self._waiting) + len(self._disputed), MERGES_MAX
         )
         self._shares = HostShares(MERGES_MAX, MERGES_SHARE)
@@ -195,20 +176,20 @@ class Merges:
 
     def add(self, exchange: Exchange, user_state: bytes) -> None:
         """Merge the state that an exchange has brought; its bytes count as held until then."""
-        self._held_bytes.change(exchange.peer.host, exchange.held)
+        self.held_bytes.change(exchange.peer.host, exchange.held)
         self._shares.take(exchange.peer.host)
         # If this node is alone and has asked, the peer's cluster knows the new members, and there
         # is nobody else to inform. Otherwise two clusters may be meeting.
-        is_news = self._table.anyone_else or isinstance(exchange.purpose, Inbound)
+        is_news = self.table.anyone_else or isinstance(exchange.purpose, Inbound)
         # The members of a far larger cluster are not gossiped (see `GOSSIP_RATIO`). Then only
         # regular exchanges tell this node's old members of them, so those must be switched on.
-        has_exchanges = self._config.push_pull_interval > 0
+        has_exchanges = self.config.push_pull_interval > 0
         is_gossiped = not (has_exchanges and self._is_far_larger(exchange.states))
         # A lone node joins through two seeds. When the second answer arrives, half of the first is
         # merged, so the node no longer looks alone. Yet the second is no more news than the first.
         if not is_gossiped and not all(merge.is_news for merge in self._waiting):
             is_news = False
-        present = self._table.present
+        present = self.table.present
         self._waiting.append(
             Merge(exchange, user_state, is_news=is_news, present=present, is_gossiped=is_gossiped)
         )
@@ -217,7 +198,7 @@ class Merges:
 
     def _is_far_larger(self, states: Iterable[NodeState]) -> bool:
         """Whether a state's cluster dwarfs the one that this node knew before the open merges."""
-        known = min((merge.present for merge in self._waiting), default=self._table.present)
+        known = min((merge.present for merge in self._waiting), default=self.table.present)
         living = sum(state.state == State.ALIVE for state in states)
         return living > GOSSIP_RATIO * known
 
@@ -226,17 +207,17 @@ class Merges:
         # The merge is not in the list during its step: if that raises, the others continue.
         merge = self._waiting.pop(0)
         self._shares.give_back(merge.peer.host)
-        self._held_bytes.change(merge.peer.host, -merge.held)
+        self.held_bytes.change(merge.peer.host, -merge.held)
         if self._waiting:
-            self._context.call_later(SLICE_GAP, self._merge_next)
+            self.context.call_later(SLICE_GAP, self._merge_next)
         if self._merge_slice(merge):
             # Behind the others, so that a long one does not hold them up.
             self._waiting.append(merge)
             self._shares.take(merge.peer.host)
-            self._held_bytes.change(merge.peer.host, merge.held)
-            self._context.call_later(SLICE_GAP, self._merge_next)
+            self.held_bytes.change(merge.peer.host, merge.held)
+            self.context.call_later(SLICE_GAP, self._merge_next)
             return
-        self._outbox.schedule()
+        self.outbox.schedule()
         self._disputed.append(merge)
         self._shares.take(merge.peer.host)
         self.finish_decided()
@@ -258,27 +239,25 @@ class Merges:
     def _finish(self, merge: Merge) -> None:
         """Act on a complete merge: note it, ask for another state if needed, continue a join."""
         if self._is_from_another_node(merge):
-            self._contact.state_merged(asked=merge.asked)
-        self._context.notify(self.notify_merged)
+            self.contact.state_merged(asked=merge.asked)
+        self.context.notify(self.notify_merged)
         # The newcomer, on either side, has missed the gossip about open name conflicts.
         if merge.with_join:
-            self._rumours.conflicts.gossip_open_conflicts()
-        if self._growth.calls_for_another(merge, self._table.present):
-            self._requests.ask_any_soon()
+            self.rumours.conflicts.gossip_open_conflicts()
+        if self._growth.calls_for_another(merge, self.table.present):
+            self.requests.ask_any_soon()
         # A peer that lacks the primary key may be the exception, so it is reported only if no probe
         # was answered for a while.
-        understood_until = (
-            self._prober.acked_at + UNDERSTOOD_INTERVALS * self._config.probe_interval
-        )
-        if merge.other_key is not None and self._context.time.now > understood_until:
-            self._delegate.other_key_understood(merge.other_key)
+        understood_until = self.prober.acked_at + UNDERSTOOD_INTERVALS * self.config.probe_interval
+        if merge.other_key is not None and self.context.time.now > understood_until:
+            self.delegate.other_key_understood(merge.other_key)
         if merge.join is not None:
             merge.join.answered()
-            self._joins.join_next(merge.join)
+            self.exchanges.join_next(merge.join)
 
     def _is_from_another_node(self, merge: Merge) -> bool:
         """Whether a merged state is certainly another node's: a node may join itself."""
-        table = self._table
+        table = self.table
         asked_another = merge.asked and merge.peer != table.local.address and table.anyone_else
         # A state that has added a member cannot be this node's own, whoever has sent it.
         return asked_another or table.present > merge.present
@@ -286,10 +265,10 @@ class Merges:
     def _merge_slice(self, merge: Merge) -> bool:
         """Merge a slice of a peer's state. Return whether there is more."""
         if merge.upper_steps is None:
-            version_max = self._table.version + SLICE_CHANGES
+            version_max = self.table.version + SLICE_CHANGES
             for _ in range(0, SLICE, STEP):
                 self._merge_states(merge.take(STEP), merge)
-                if merge.is_over or self._table.version >= version_max:
+                if merge.is_over or self.table.version >= version_max:
                     break
             if not merge.is_over:
                 return True
@@ -301,11 +280,11 @@ class Merges:
         """Merge the layer above's part, and then ask the members that the peer knows to be gone."""
         if not merge.user_state:
             return
-        listing = yield from self._delegate.merge_remote_state(
+        listing = yield from self.delegate.merge_remote_state(
             merge.user_state, merge.peer, join=merge.with_join, asked=merge.asked
         )
-        table = self._table
-        was_away = self._contact.standing.was_away
+        table = self.table
+        was_away = self.contact.standing.was_away
         reaped = []
         # An empty listing means that the layer above's part was unreadable.
         if was_away and merge.asked and listing.names:
@@ -332,7 +311,7 @@ class Merges:
         is_credible = was_away or len(disputed) < len(merge.present_there)
         for count, peer in enumerate(disputed, 1):
             has_left = peer.name in listing.left
-            self._rumours.ended_elsewhere(peer, has_left=has_left, is_credible=is_credible)
+            self.rumours.ended_elsewhere(peer, has_left=has_left, is_credible=is_credible)
             if not count % SLICE:
                 yield
         merge.present_there.clear()
@@ -345,8 +324,8 @@ class Merges:
         at = 0
         while at < len(states):
             count = 0
-            if self._table.get(states[at].name) is None:
-                count = self._rumours.admit(
+            if self.table.get(states[at].name) is None:
+                count = self.rumours.admit(
                     states[at:], merge.peer, is_news=merge.is_news, is_gossiped=merge.is_gossiped
                 )
             if count:
@@ -362,18 +341,18 @@ class Merges:
         A node that has slept through a power cut still lists the members that have not returned.
         """
         for state in states:
-            if self._delegate.is_missing(state.name):
-                self._table.note_end(state.name)
+            if self.delegate.is_missing(state.name):
+                self.table.note_end(state.name)
 
     def _merge_state(self, entry: NodeState, merge: Merge) -> None:
         """Merge one entry of a peer's state (spec/gossip 5.6)."""
         source = merge.peer
         # A jump beyond `LEAP_MAX` is believed only from a member that this node has asked. After a
         # leap, an entry here may be too high, and need correcting.
-        if merge.asked and (entry.incarnation >= LEAP_MAX or self._table.has_seen_leap):
-            self._rumours.answered(entry.name, entry.incarnation, source)
+        if merge.asked and (entry.incarnation >= LEAP_MAX or self.table.has_seen_leap):
+            self.rumours.answered(entry.name, entry.incarnation, source)
         # An unknown suspect counts as gone: it gets no entry, so its end would pass unnoticed.
-        is_known_suspect = entry.state == State.SUSPECT and self._table.get(entry.name)
+        is_known_suspect = entry.state == State.SUSPECT and self.table.get(entry.name)
         if entry.state == State.ALIVE or is_known_suspect:
             merge.present_there.append(entry.name)
         match entry.state:
@@ -381,7 +360,7 @@ class Merges:
                 rumour = Alive(
                     entry.incarnation, entry.name, entry.addr, entry.port, entry.meta, entry.vsn
                 )
-                dispute = self._rumours.alive(
+                dispute = self.rumours.alive(
                     rumour, source, is_news=merge.is_news, is_gossiped=merge.is_gossiped
                 )
                 if dispute is not None:
@@ -390,13 +369,13 @@ class Merges:
                     dispute.is_thorough = True
                     merge.disputes.append(dispute)
             case State.LEFT:
-                self._rumours.dead(Dead(entry.incarnation, entry.name, entry.name), source)
+                self.rumours.dead(Dead(entry.incarnation, entry.name, entry.name), source)
             case _:
                 # Dead members are only suspected, so that they can refute if they are alive. The
                 # accuser is the peer, if its name is known: the states of several peers then
                 # confirm each other, and one deaf peer counts once, however many nodes ask it.
-                accuser = merge.member or self._table.local.name
-                self._rumours.suspect(Suspect(entry.incarnation, entry.name, accuser), source)
+                accuser = merge.member or self.table.local.name
+                self.rumours.suspect(Suspect(entry.incarnation, entry.name, accuser), source)
 
     def _incompatibility(self, states: Iterable[NodeState]) -> str | None:
         """Why a peer's whole state is unusable: no member in it is compatible with this node.
@@ -408,7 +387,7 @@ class Merges:
         faults: dict[bytes, str] = {}
         for state in states:
             if state.state == State.ALIVE and state.vsn not in faults:
-                fault = versions_misfit(state.vsn, self._table.local.versions)
+                fault = versions_misfit(state.vsn, self.table.local.versions)
                 if fault is None:
                     return None
                 faults[state.vsn] = f"Node {state.name[:NAME_LOGGED_MAX]!r} {fault}"

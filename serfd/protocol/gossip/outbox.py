@@ -6,6 +6,7 @@ are filled. In a small cluster, a flood of user events bypasses them.
 
 import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sized
+from dataclasses import KW_ONLY, dataclass
 from enum import Enum
 
 from serfd.config.settings import GossipConfig
@@ -59,51 +60,41 @@ class OutboxTopic(Enum):
     __hash__ = object.__hash__  # Enum's own is written in Python
 
 
+@dataclass(eq=False, repr=False)
 class Outbox:
     """Four queues of messages, the turns they take, their pace, and the handles of callers."""
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        table: MemberTable,
-        *,
-        serf_members: Sized,
-        seal_overhead: int,
-        broadcast_timeout: float,
-        delegate: Delegate,
-        gossip_due: Callable[[], None],
-        flood_due: Callable[[], None],
-        rumours_max: int = RUMOURS_MAX,
-    ) -> None:
-        """`serf_members`: every member that Serf lists, failed and left ones too.
+    context: Context
+    config: GossipConfig
+    table: MemberTable
+    _: KW_ONLY
+    serf_members: Sized
+    """Every member that Serf lists, failed and left ones too."""
+    seal_overhead: int
+    """Bytes of a packet's label and encryption."""
+    broadcast_timeout: float
+    """Seconds that a handle waits."""
+    delegate: Delegate
+    gossip_due: Callable[[], None]
+    flood_due: Callable[[], None]
+    """A timer calls it, like `gossip_due`; each must send one round."""
 
-        `seal_overhead`: bytes of a packet's label and encryption. `broadcast_timeout`: seconds that
-        a handle waits. Timers call `gossip_due` and `flood_due`, which must each send one round.
-        """
-        self._context = context
-        self._config = config
-        self._table = table
-        self._serf_members = serf_members
-        self._broadcast_timeout = broadcast_timeout
-        self._delegate = delegate
-        self._gossip_due = gossip_due
-        self._seal_overhead = seal_overhead
-        self.message_max = config.packet_size_max - MESSAGE_OVERHEAD - seal_overhead
+    def __post_init__(self) -> None:
+        self.message_max = self.config.packet_size_max - MESSAGE_OVERHEAD - self.seal_overhead
         """Bytes of the longest message that gossip can carry."""
-        self.rumours = BroadcastQueue(size_max=rumours_max, message_max=self.message_max)
+        self.rumours = BroadcastQueue(size_max=RUMOURS_MAX, message_max=self.message_max)
         self.topics = {
             topic: BroadcastQueue(size_max=MESSAGES_MAX, message_max=self.message_max)
             for topic in OutboxTopic
         }
-        context.sizes.add("rumours", self.rumours, rumours_max)
+        self.context.sizes.add("rumours", self.rumours, RUMOURS_MAX)
         for topic, queue in self.topics.items():
-            context.sizes.add(f"{topic.value.lower()} messages", queue, MESSAGES_MAX)
+            self.context.sizes.add(f"{topic.value.lower()} messages", queue, MESSAGES_MAX)
         self._turns = list(self.topics.values())
         """Serf's queues; the first of them is the last to get room in the next packet."""
         self._topics_first = False
-        self._flood = Flood(context, table, flood_due)
-        self._interval: float = config.gossip_interval
+        self._flood = Flood(self.context, self.table, self.flood_due)
+        self._interval: float = self.config.gossip_interval
         self._gossiped_at = -math.inf
         self._rushed_rounds_left = 0
         self._filled_beside: set[Address] = set()
@@ -160,9 +151,9 @@ class Outbox:
             for parts in self._packed(messages):
                 for to in addresses:
                     for part in parts:
-                        self._context.metrics.sample("serf.msgs.sent", len(part) - len(USER_HEAD))
+                        self.context.metrics.sample("serf.msgs.sent", len(part) - len(USER_HEAD))
                     yield tuple(parts), to
-        self._delegate.messages_taken()
+        self.delegate.messages_taken()
 
     def is_copy(self, message: bytes, source: Address) -> bool:
         """Return whether this message, which came from `source`, is already being gossiped.
@@ -180,7 +171,7 @@ class Outbox:
     @property
     def reaches_all(self) -> bool:
         """Whether this node sends each message of the Serf layer to every other member itself."""
-        others = self._table.present - 1
+        others = self.table.present - 1
         return others <= min(TRACKED_MAX, self._transmits_max)
 
     def rush(self) -> None:
@@ -196,13 +187,13 @@ class Outbox:
 
         If no other member is there, it is over immediately.
         """
-        wait = self._broadcast_timeout if self._table.anyone_else else 0.0
-        self._context.call_later(wait, self._broadcast_timed_out, handle)
+        wait = self.broadcast_timeout if self.table.anyone_else else 0.0
+        self.context.call_later(wait, self._broadcast_timed_out, handle)
 
     def waive(self, handle: Hashable) -> None:
         """Report an awaited handle as over, because its broadcast is not needed."""
-        self._context.timers.cancel_call(self._broadcast_timed_out, handle)
-        self._delegate.broadcast_over(handle, in_time=True)
+        self.context.timers.cancel_call(self._broadcast_timed_out, handle)
+        self.delegate.broadcast_over(handle, in_time=True)
 
     def schedule(self) -> None:
         """Set the time of the next round of gossip, if any message waits.
@@ -210,16 +201,16 @@ class Outbox:
         A new message is sent `URGENT_ROUNDS` times immediately, paced so that a flood is packed
         into few packets, and then again every gossip interval. An idle node has no gossip timer.
         """
-        planned = self._context.timers.time_of(self._gossip_due)
+        planned = self.context.timers.time_of(self.gossip_due)
         if planned is not None and planned <= self._gossiped_at + BURST_GAP:
             return  # It cannot be any sooner.
         rumours = len(self.rumours.waiting_keys)
         messages = self._serf_message_count
         if not rumours + messages:
             return
-        table = self._table
+        table = self.table
         # The queues count transmits, not rounds: a round is one packet to each of its targets.
-        urgent_transmits = URGENT_ROUNDS * min(self._config.gossip_nodes, max(1, len(table) - 1))
+        urgent_transmits = URGENT_ROUNDS * min(self.config.gossip_nodes, max(1, len(table) - 1))
         is_urgent = (
             rumours + messages > BACKLOG_MAX
             or self._rushed_rounds_left
@@ -228,17 +219,17 @@ class Outbox:
         )
         due = self._gossiped_at + (BURST_GAP if is_urgent else self._interval)
         if planned is None or due < planned:
-            self._context.timers.call_at(max(due, self._context.time.now), self._gossip_due)
+            self.context.timers.call_at(max(due, self.context.time.now), self.gossip_due)
 
     def round_started(self) -> None:
-        self._gossiped_at = self._context.time.now
+        self._gossiped_at = self.context.time.now
         self._rushed_rounds_left = max(0, self._rushed_rounds_left - 1)
         self._filled_beside.clear()
 
     @property
     def round_budget(self) -> int:
         """Bytes of messages that one packet of a gossip round carries."""
-        return self._config.packet_size_max - COMPOUND_OVERHEAD - self._seal_overhead
+        return self.config.packet_size_max - COMPOUND_OVERHEAD - self.seal_overhead
 
     def fill_round(self, to: Address) -> list[bytes]:
         """Take the parts of one packet of a gossip round."""
@@ -250,12 +241,12 @@ class Outbox:
         In a large cluster, where the queues do not know who has got a message, a member gets them
         once for each round of gossip. Otherwise one that pings often would use up the transmits.
         """
-        if self._table.present - 1 > TRACKED_MAX:
+        if self.table.present - 1 > TRACKED_MAX:
             if to in self._filled_beside:
                 return []
             self._filled_beside.add(to)
         size = sum(map(len, parts)) + PART_OVERHEAD * len(parts)
-        return self.fill(self._config.packet_size_max - size - self._seal_overhead, to)
+        return self.fill(self.config.packet_size_max - size - self.seal_overhead, to)
 
     def fill(self, budget: int, to: Address) -> list[bytes]:
         """Take parts of at most `budget` bytes for one packet; each counts as sent once.
@@ -266,7 +257,7 @@ class Outbox:
         self._topics_first = not self._topics_first
         # One part is left for the ping or ack beside which these may travel.
         room = PARTS_MAX - 1
-        present = self._table.present - 1
+        present = self.table.present - 1
         # Only in a small cluster do the queues track who has got each message; None: they do not.
         target = Target(to, present) if present <= TRACKED_MAX else None
         if self._topics_first:
@@ -278,7 +269,7 @@ class Outbox:
         return rumours + self._take_messages(left, room - len(rumours), target)
 
     def _broadcast_timed_out(self, handle: Hashable) -> None:
-        self._delegate.broadcast_over(handle, in_time=False)
+        self.delegate.broadcast_over(handle, in_time=False)
 
     @property
     def _serf_message_count(self) -> int:
@@ -288,7 +279,7 @@ class Outbox:
     @property
     def _transmits_max(self) -> int:
         """How often each message of the Serf layer is sent."""
-        return retransmit_limit(self._config.retransmit_mult, len(self._serf_members))
+        return retransmit_limit(self.config.retransmit_mult, len(self.serf_members))
 
     def _offer_to_flood(self, message: bytes, *, is_own: bool) -> bool:
         """Return whether `Flood` sends this user event, in place of gossip."""
@@ -313,7 +304,7 @@ class Outbox:
         parts = self.rumours.take(
             budget,
             overhead=PART_OVERHEAD,
-            transmits_max=retransmit_limit(self._config.retransmit_mult, len(self._table)),
+            transmits_max=retransmit_limit(self.config.retransmit_mult, len(self.table)),
             count=count,
             target=target,
         )
@@ -337,11 +328,11 @@ class Outbox:
                 )
                 budget -= sum(map(len, some)) + USER_OVERHEAD * len(some)
                 for message in some:
-                    self._context.metrics.sample("serf.msgs.sent", len(message))
+                    self.context.metrics.sample("serf.msgs.sent", len(message))
                 taken += some
         for queue in self._turns:
             self._report_finished(queue)
-        self._delegate.messages_taken()
+        self.delegate.messages_taken()
         return [USER_HEAD + message for message in taken]
 
     def _report_finished(self, queue: BroadcastQueue) -> None:
@@ -351,6 +342,6 @@ class Outbox:
         finished, queue.finished = queue.finished, []
         for handle, was_sent in finished:
             # Without its timer, a handle was reported as overdue already, or is not awaited.
-            if self._context.timers.is_set(self._broadcast_timed_out, handle):
-                self._context.timers.cancel_call(self._broadcast_timed_out, handle)
-                self._delegate.broadcast_over(handle, in_time=was_sent)
+            if self.context.timers.is_set(self._broadcast_timed_out, handle):
+                self.context.timers.cancel_call(self._broadcast_timed_out, handle)
+                self.delegate.broadcast_over(handle, in_time=was_sent)

@@ -1,5 +1,6 @@
 """A member as gossip knows it: state, address, versions."""
 
+from dataclasses import dataclass
 from enum import IntEnum
 from ipaddress import IPv6Address
 
@@ -42,38 +43,33 @@ _ALIVE = State.ALIVE
 _SUSPECT = State.SUSPECT
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class Peer:
     """One entry of the member table. Only the table changes its state."""
 
-    __slots__ = (
-        "_address", "_address_of", "addr", "changed_at", "has_refuted", "incarnation", "is_known",
-        "meta", "name", "port", "round_trip", "state", "told_by", "versions",
-    )  # fmt: skip
-
-    def __init__(self, name: str, addr: bytes, port: int, meta: bytes, versions: bytes) -> None:
-        self.name = name
-        self.addr = addr
-        """4 or 16 bytes, kept exactly as received (spec/gossip 13.2)."""
-        self.port = port
-        self.meta = meta
-        self.versions = versions
-        """Six numbers: memberlist protocol min, max, current; Serf protocol min, max, current."""
-        self.incarnation = 0
-        self.state = State.DEAD
-        self.changed_at = 0.0
-        """When the state last changed; monotonic seconds."""
-        self.is_known = False
-        """Whether it has answered this node at its address; otherwise, only rumours place it there.
-        """
-        self.told_by: Address | None = None
-        """Where the last rumour that it is alive came from."""
-        self.round_trip = 0.0
-        """Seconds of the last round trip to it that `Pacing` has measured; 0 if there is none."""
-        self.has_refuted = False
-        """Whether it has refuted a suspicion since that measurement."""
-        self._address: Address | None = None
-        self._address_of = addr
-        """The `addr` from which `_address` was made."""
+    name: str
+    addr: bytes
+    """4 or 16 bytes, kept exactly as received (spec/gossip 13.2)."""
+    port: int
+    meta: bytes
+    versions: bytes
+    """Six numbers: memberlist protocol min, max, current; Serf protocol min, max, current."""
+    incarnation: int = 0
+    state: State = State.DEAD
+    changed_at: float = 0.0
+    """When the state last changed; monotonic seconds."""
+    is_known: bool = False
+    """Whether it has answered this node at its address; otherwise, only rumours place it there.
+    """
+    told_by: Address | None = None
+    """Where the last rumour that it is alive came from."""
+    round_trip: float = 0.0
+    """Seconds of the last round trip to it that `Pacing` has measured; 0 if there is none."""
+    has_refuted: bool = False
+    """Whether it has refuted a suspicion since that measurement."""
+    _address: Address | None = None
+    _address_of: bytes = b""
+    """The `addr` from which `_address` was made."""
 
     @property
     def address(self) -> Address:
@@ -93,6 +89,10 @@ class Peer:
     def is_present(self) -> bool:
         """Whether it is believed to run: alive or suspect."""
         return self.state <= _SUSPECT
+
+    def as_alive(self) -> Alive:
+        """Return the rumour that it is alive, with its present incarnation, address and tags."""
+        return Alive(self.incarnation, self.name, self.addr, self.port, self.meta, self.versions)
 
     def is_alive_as(self, said: Alive) -> bool:
         """Whether it is alive exactly as a rumour says, so that the rumour changes nothing."""

@@ -1,5 +1,7 @@
 """One probe round: ping, indirect pings, ping over TCP, verdict (SWIM 3.1; spec/gossip 6)."""
 
+from msgspec import Struct
+
 from serfd.protocol.effects import Address
 from serfd.protocol.gossip.peer import Peer
 
@@ -38,28 +40,16 @@ class Probe:
         return 1
 
 
-class RelayedPing:
+class RelayedPing(Struct, eq=False):
     """A ping on behalf of another node, to which the answer is relayed."""
 
-    __slots__ = ("asker", "asker_seq", "deadline", "host", "nack", "with_gossip")
-
-    def __init__(
-        self,
-        asker: Address,
-        asker_seq: int,
-        *,
-        nack: bool,
-        deadline: float,
-        host: str,
-        with_gossip: bool,
-    ) -> None:
-        self.asker = asker
-        self.asker_seq = asker_seq
-        self.nack = nack
-        """Whether the asker is still to get a nack if there is no answer."""
-        self.deadline = deadline
-        """Until when an answer is relayed; monotonic seconds."""
-        self.host = host
-        """The host that sent the request; the relay counts towards its share."""
-        self.with_gossip = with_gossip
-        """Whether the asker is a member, so that gossip may be added to the answer."""
+    asker: Address
+    asker_seq: int
+    nack: bool
+    """Whether the asker is still to get a nack if there is no answer."""
+    deadline: float
+    """Until when an answer is relayed; monotonic seconds."""
+    host: str
+    """The host that sent the request; the relay counts towards its share."""
+    with_gossip: bool
+    """Whether the asker is a member, so that gossip may be added to the answer."""

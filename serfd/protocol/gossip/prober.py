@@ -4,7 +4,7 @@ SWIM section 3.1; Lifeguard section IV.A; spec/gossip 6.
 """
 
 import math
-from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from typing import Protocol
 
 from serfd.base.limits import HostShares
@@ -13,7 +13,6 @@ from serfd.protocol.context import Context
 from serfd.protocol.effects import Address
 from serfd.protocol.gossip.acks import AwaitedAcks
 from serfd.protocol.gossip.delegate import Delegate
-from serfd.protocol.gossip.dropped_input import DroppedInput
 from serfd.protocol.gossip.lifeguard import Awareness, Lag
 from serfd.protocol.gossip.member_table import MemberTable
 from serfd.protocol.gossip.pacing import Pacing
@@ -44,54 +43,47 @@ class StreamPinger(Protocol):
         """Ping the probed member over TCP; sets `probe.reached_by_stream`."""
 
 
+class ProbeListener(Protocol):
+    """Acts on what probes find out."""
+
+    def probe_due(self) -> None:
+        """A probe interval has passed. This must call `Prober.probe_next`."""
+
+    def probe_failed(self, accusation: Suspect) -> None:
+        """The probed member has stayed silent."""
+
+    def heard_again(self) -> None:
+        """A member has answered after a long silence."""
+
+    def suspect_reached(self, peer: Peer) -> None:
+        """A suspect has answered, but only over TCP."""
+
+
+@dataclass(eq=False, repr=False)
 class Prober:
     """Probes one member at a time, and answers or relays the pings of others."""
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        table: MemberTable,
-        *,
-        acks: AwaitedAcks,
-        pacing: Pacing,
-        sender: Sender,
-        streams: StreamPinger,
-        delegate: Delegate,
-        dropped: DroppedInput,
-        symptoms: Symptoms,
-        lag: Lag,
-        probe_due: Callable[[], None],
-        accuse: Callable[[Suspect], None],
-        heard_again: Callable[[], None],
-        suspect_reached: Callable[[Peer], None],
-    ) -> None:
-        """`heard_again` is called when a member answers after a long silence.
+    context: Context
+    config: GossipConfig
+    table: MemberTable
+    _: KW_ONLY
+    acks: AwaitedAcks
+    pacing: Pacing
+    sender: Sender
+    streams: StreamPinger
+    delegate: Delegate
+    symptoms: Symptoms
+    lag: Lag
+    listener: ProbeListener
 
-        `suspect_reached` is called when a suspect answers over TCP only. `probe_due` is called in
-        each probe interval, and must call `probe_next`. `accuse` gets the result of a failed probe.
-        """
-        self._context = context
-        self._config = config
-        self._table = table
-        self._local = table.local
-        self._pacing = pacing
-        self._sender = sender
-        self._streams = streams
-        self._delegate = delegate
-        self._dropped = dropped
-        self._symptoms = symptoms
-        self._lag = lag
-        self._probe_due = probe_due
-        self._accuse = accuse
-        self._heard_again = heard_again
-        self._suspect_reached = suspect_reached
-        self.awareness = Awareness(config.awareness_max_multiplier)
+    def __post_init__(self) -> None:
+        self._local = self.table.local
+        self.awareness = Awareness(self.config.awareness_max_multiplier)
         self.acked_at = -math.inf
         """When a probe was last answered."""
-        self.answered_at = context.time.now
+        self.answered_at = self.context.time.now
         """When any member last answered this node in any way, if only with a nack."""
-        self.last_packet_at = context.time.now
+        self.last_packet_at = self.context.time.now
         self.ack_missed_at = -math.inf
         """When the direct ping of a probe last went unanswered."""
         self.last_answerer: Peer | None = None
@@ -99,42 +91,42 @@ class Prober:
         self._probe: Probe | None = None
         self._is_next_due = False
         """Whether a probe interval has ended while a probe was still running."""
-        self._probe_pings = acks.open_pings("probes", 1, self._probe_acked)
-        self._relays = acks.open_pings("relayed pings", RELAYS_MAX, self._relay_acked)
+        self._probe_pings = self.acks.open_pings("probes", 1, self._probe_acked)
+        self._relays = self.acks.open_pings("relayed pings", RELAYS_MAX, self._relay_acked)
         self._relay_shares = HostShares(RELAYS_MAX, RELAYS_SHARE)
         self._is_packet_answered = False
 
     def start(self) -> None:
         self.change_health(0)
-        self._context.call_later(self._config.probe_interval, self._probe_due)
+        self.context.call_later(self.config.probe_interval, self.listener.probe_due)
 
     # Probing.
 
     def probe_next(self) -> None:
         """Probe the next member, unless a probe is still running."""
-        now = self._context.time.now
-        self._context.call_later(self._config.probe_interval, self._probe_due)
+        now = self.context.time.now
+        self.context.call_later(self.config.probe_interval, self.listener.probe_due)
         if self._probe is not None:
             # However many intervals pass during a probe, one new probe follows when it ends.
             self._is_next_due = True
             return
-        peer = self._table.next_probed(now, self._context.rng)
+        peer = self.table.next_probed(now, self.context.rng)
         if peer is None:
             return
         # A node that is short of CPU time reads acks late, so `stretch` lengthens its timeout.
         # Asking others to ping would cost it over ten more packets.
-        timeout = self._lag.stretch(self._config.probe_timeout)
-        extra = timeout - self._config.probe_timeout
-        interval = self.awareness.scale(self._config.probe_interval) + extra
+        timeout = self.lag.stretch(self.config.probe_timeout)
+        extra = timeout - self.config.probe_timeout
+        interval = self.awareness.scale(self.config.probe_interval) + extra
         self._probe = probe = Probe(peer, self._probe_pings.open(peer), now, interval)
-        self._pacing.sent(probe.seq, peer, is_probe=True)
+        self.pacing.sent(probe.seq, peer, is_probe=True)
         if self.awareness.score:
-            self._context.metrics.count("memberlist.degraded.probe")
+            self.context.metrics.count("memberlist.degraded.probe")
         if peer.state is State.SUSPECT:
             self.ping_suspect(probe.seq, peer)
         else:
             self.ping(probe.seq, peer.name, peer.address, with_gossip=True)
-        self._context.call_later(timeout, self._ask_others, probe.seq)
+        self.context.call_later(timeout, self._ask_others, probe)
 
     def unsent(self, to: Address) -> None:
         """A packet could not be sent there: do not wait for the ack of a ping that never left."""
@@ -142,92 +134,82 @@ class Prober:
         if (
             probe is not None
             and probe.peer.address == to
-            and self._context.timers.is_set(self._ask_others, probe.seq)
+            and self.context.timers.is_set(self._ask_others, probe)
         ):
-            self._context.timers.cancel_call(self._ask_others, probe.seq)
-            self._ask_others(probe.seq)
+            self.context.timers.cancel_call(self._ask_others, probe)
+            self._ask_others(probe)
 
-    def _ask_others(self, seq: int) -> None:
+    def _ask_others(self, probe: Probe) -> None:
         """The direct ping was not answered: ask other members to ping, and ping over TCP."""
-        probe = self._probe
-        assert probe is not None
-        assert probe.seq == seq
         peer = probe.peer
-        self.ack_missed_at = self._context.time.now
-        probe.nacks_expected = self.ping_through_others(seq, peer)
+        self.ack_missed_at = self.context.time.now
+        probe.nacks_expected = self.ping_through_others(probe.seq, peer)
         if peer.protocol_max >= TCP_PING_PROTOCOL:
-            self._streams.ping_over_tcp(probe)
-        self._context.timers.call_at(probe.deadline, self._probe_over, seq)
+            self.streams.ping_over_tcp(probe)
+        self.context.timers.call_at(probe.deadline, self._probe_over, probe)
 
     def ping_through_others(self, seq: int, peer: Peer) -> int:
         """Ask other members to ping this one. Return how many will send a nack if it is silent."""
         local = self._local
         nacks = 0
-        for relayer in self._table.choose_alive(
-            self._config.indirect_checks, self._context.rng, but=peer
+        for relayer in self.table.choose_alive(
+            self.config.indirect_checks, self.context.rng, but=peer
         ):
             nack = relayer.protocol_max >= NACK_PROTOCOL
             nacks += nack
             request = IndirectPing(
                 seq, peer.addr, peer.port, peer.name, nack, local.addr, local.port, local.name
             )
-            self._sender.send((encode(request),), relayer.address, with_gossip=True)
+            self.sender.send((encode(request),), relayer.address, with_gossip=True)
         return nacks
 
-    def _probe_over(self, seq: int) -> None:
+    def _probe_over(self, probe: Probe) -> None:
         """The whole probe round has passed without an ack. Accuse a member that is silent."""
-        probe = self._probe
-        assert probe is not None
-        assert probe.seq == seq
         peer = probe.peer
         if probe.reached_by_stream:
             self._answered_by_stream_only(probe)
             self.answered(peer)
-            self._end_probe(-1)
+            self._end_probe(probe, -1)
             if peer.state is State.SUSPECT:
-                self._suspect_reached(peer)
+                self.listener.suspect_reached(peer)
             return
-        self._context.log.info("Suspect %s has failed, no acks received", peer.name)
+        self.context.log.info("Suspect %s has failed, no acks received", peer.name)
         # The incarnation is that from the start of the probe, so a refutation since then stands.
-        self._end_probe(probe.blame)
-        self._accuse(Suspect(probe.incarnation, peer.name, self._local.name))
+        self._end_probe(probe, probe.blame)
+        self.listener.probe_failed(Suspect(probe.incarnation, peer.name, self._local.name))
 
     def abandon(self, peer: Peer) -> None:
         """Stop probing this member, without a verdict."""
         if self._probe is not None and self._probe.peer is peer:
-            self._end_probe(0)
+            self._end_probe(self._probe, 0)
 
     def change_health(self, change: int) -> None:
         """Change the local health score (Lifeguard section IV.A)."""
         self.awareness.apply(change)
-        self._context.metrics.gauge("memberlist.health.score", self.awareness.score)
+        self.context.metrics.gauge("memberlist.health.score", self.awareness.score)
 
     def _answered_by_stream_only(self, probe: Probe) -> None:
         """Log it, and blame a node only as far as there is evidence."""
-        self._symptoms.answered_by_stream_only()
+        self.symptoms.answered_by_stream_only()
         if probe.nacks:
             hint = "other members cannot reach it either; run serfctl doctor there"
-        elif self._symptoms.unheard_probes >= DEAF_PROBES:
+        elif self.symptoms.unheard_probes >= DEAF_PROBES:
             hint = "no UDP at all arrives at this node; run serfctl doctor here"
         else:
             hint = "the fault may be on either node; serfctl doctor finds out"
-        self._context.log.warning("Reached %s over TCP but not over UDP: %s", probe.peer.name, hint)
+        self.context.log.warning("Reached %s over TCP but not over UDP: %s", probe.peer.name, hint)
 
-    def _end_probe(self, health_change: int) -> None:
-        assert self._probe is not None
-        seq = self._probe.seq
-        self._context.metrics.sample(
-            "memberlist.probeNode", self._context.time.now - self._probe.started
-        )
+    def _end_probe(self, probe: Probe, health_change: int) -> None:
+        self.context.metrics.sample("memberlist.probeNode", self.context.time.now - probe.started)
         self._probe = None
-        self._probe_pings.close(seq)
-        self._context.timers.cancel_call(self._ask_others, seq)
-        self._context.timers.cancel_call(self._probe_over, seq)
+        self._probe_pings.close(probe.seq)
+        self.context.timers.cancel_call(self._ask_others, probe)
+        self.context.timers.cancel_call(self._probe_over, probe)
         if health_change > 0 or self.awareness.score:
             self.change_health(health_change)
         if self._is_next_due:
             self._is_next_due = False
-            self._context.call_later(0.0, self._probe_due)
+            self.context.call_later(0.0, self.listener.probe_due)
 
     # Answers to this node's pings.
 
@@ -237,8 +219,8 @@ class Prober:
 
         The member that answered last may be the only one left, so its acks get the time they need.
         """
-        delay = self._pacing.ack_delay(self.last_answerer)
-        return SILENCE_INTERVALS * self._config.probe_interval + delay
+        delay = self.pacing.ack_delay(self.last_answerer)
+        return SILENCE_INTERVALS * self.config.probe_interval + delay
 
     def nacked(self, seq: int) -> None:
         """A member reports that it could not reach the probed one either."""
@@ -248,27 +230,27 @@ class Prober:
 
     def answered(self, peer: Peer | None = None) -> None:
         """A member has answered, so this node is heard. A nack or a state names no `peer`."""
-        silence = self._context.time.now - self.answered_at
-        self.answered_at = self._context.time.now
+        silence = self.context.time.now - self.answered_at
+        self.answered_at = self.context.time.now
         self.last_answerer = peer or self.last_answerer
         if silence > self.silence_max:
-            self._heard_again()
+            self.listener.heard_again()
 
     def _probe_acked(self, peer: Peer, ack: Ack) -> None:
         probe = self._probe
-        now = self._context.time.now
+        now = self.context.time.now
         assert probe is not None
         if (
             ack.payload
-            and self._context.timers.is_set(self._ask_others, ack.seq)
-            and not self._lag.is_late
+            and self.context.timers.is_set(self._ask_others, probe)
+            and not self.lag.is_late
         ):
             # Only a direct answer that is read in time measures the distance between the two nodes.
             # It is direct if nobody else was asked yet; its payload is the coordinate.
-            self._delegate.ping_completed(peer, now - probe.started, ack.payload)
+            self.delegate.ping_completed(peer, now - probe.started, ack.payload)
         self.acked_at = now
         peer.is_known = True
-        self._end_probe(-1)
+        self._end_probe(probe, -1)
         self.answered(peer)
 
     # Pings from others.
@@ -276,8 +258,8 @@ class Prober:
     def packet_started(self, *, is_own: bool = False) -> None:
         """A new packet is being handled; it may get one answer."""
         if not is_own:  # a packet from this node itself does not show that UDP arrives from others
-            self.last_packet_at = self._context.time.now
-            self._symptoms.unheard_probes = 0
+            self.last_packet_at = self.context.time.now
+            self.symptoms.unheard_probes = 0
         self._is_packet_answered = False
 
     def may_answer(self, source: Address) -> bool:
@@ -286,7 +268,7 @@ class Prober:
         With several answers per packet, this node would send many times what it received.
         """
         if self._is_packet_answered:
-            self._dropped.add("message", source, "its packet asks for more than one answer")
+            self.symptoms.drop("message", source, "its packet asks for more than one answer")
             return False
         self._is_packet_answered = True
         return True
@@ -299,7 +281,7 @@ class Prober:
         The answer goes to that member's address, so a stranger learns nothing and directs nothing.
         If the member table has already dropped the sender, `failed` is the caller's record of it.
         """
-        peer = self._table.get(ping.source_node) or failed
+        peer = self.table.get(ping.source_node) or failed
         if peer is None or not lives_at(peer, ping.source_addr, ping.source_port):
             return None
         return peer if ping.node == self._local.name and self.may_answer(source) else None
@@ -307,32 +289,32 @@ class Prober:
     def answer_ping(self, ping: Ping, source: Address) -> None:
         """Send an ack, if the ping is for this node."""
         if ping.node and ping.node != self._local.name:
-            self._context.log.debug("ping for %s from %s is not for us", ping.node, source)
+            self.context.log.debug("ping for %s from %s is not for us", ping.node, source)
             return
         if self.may_answer(source):
             to, with_gossip = self._reply_address(ping, source)
-            ack = encode(Ack(ping.seq, self._delegate.ack_payload()))
-            self._sender.send((ack,), to, with_gossip=with_gossip)
+            ack = encode(Ack(ping.seq, self.delegate.ack_payload()))
+            self.sender.send((ack,), to, with_gossip=with_gossip)
 
     def relay_ping(self, request: IndirectPing, source: Address) -> None:
         """Ping a member on behalf of the node that asks."""
         if not self.may_answer(source):
             return
         asker, with_gossip = self._reply_address(request, source)
-        peer = self._table.get(request.node)
+        peer = self.table.get(request.node)
         port = request.port or self._local.port
         if peer is None or not lives_at(peer, request.target, port):
             # The nack shows that this node is there; a ping goes to members' addresses only.
             if request.nack:
-                self._sender.send((encode(Nack(request.seq)),), asker, with_gossip=with_gossip)
+                self.sender.send((encode(Nack(request.seq)),), asker, with_gossip=with_gossip)
             return
         refusal = self._relay_shares.refusal(source.host)
         if refusal is not None:
-            self._dropped.add("message", source, f"indirect pings: {refusal}")
+            self.symptoms.drop("message", source, f"indirect pings: {refusal}")
             return
         self._relay_shares.take(source.host)
-        now = self._context.time.now
-        config = self._config
+        now = self.context.time.now
+        config = self.config
         relay = RelayedPing(
             asker,
             request.seq,
@@ -346,7 +328,7 @@ class Prober:
         # left.
         nack_due = now + NACK_SHARE * (config.probe_interval - config.probe_timeout)
         due = min(nack_due, relay.deadline) if relay.nack else relay.deadline
-        self._context.timers.call_at(due, self._relay_overdue, seq)
+        self.context.timers.call_at(due, self._relay_overdue, seq)
         self.ping(seq, peer.name, peer.address, with_gossip=True)
 
     def _relay_overdue(self, seq: int) -> None:
@@ -355,7 +337,7 @@ class Prober:
             self._answer_asker(relay, Nack(relay.asker_seq))
             # An ack that still arrives is relayed, too.
             relay.nack = False
-            self._context.timers.call_at(relay.deadline, self._relay_overdue, seq)
+            self.context.timers.call_at(relay.deadline, self._relay_overdue, seq)
             return
         self._end_relay(seq, relay)
 
@@ -365,11 +347,11 @@ class Prober:
 
     def _end_relay(self, seq: int, relay: RelayedPing) -> None:
         self._relays.close(seq)
-        self._context.timers.cancel_call(self._relay_overdue, seq)
+        self.context.timers.cancel_call(self._relay_overdue, seq)
         self._relay_shares.give_back(relay.host)
 
     def _answer_asker(self, relay: RelayedPing, answer: Ack | Nack) -> None:
-        self._sender.send((encode(answer),), relay.asker, with_gossip=relay.with_gossip)
+        self.sender.send((encode(answer),), relay.asker, with_gossip=relay.with_gossip)
 
     def _reply_address(self, request: Ping | IndirectPing, source: Address) -> tuple[Address, bool]:
         """Return where to send the answer, and whether to add gossip to it.
@@ -378,7 +360,7 @@ class Prober:
         otherwise the answer goes to the source of the packet. Gossip is for members, because each
         message is sent a limited number of times.
         """
-        peer = self._table.get(request.source_node)
+        peer = self.table.get(request.source_node)
         if peer is None:
             return source, False
         if peer.address == source:
@@ -396,7 +378,7 @@ class Prober:
         """
         ping = self.ping_message(seq, peer.name)
         suspect = Suspect(peer.incarnation, peer.name, self._local.name)
-        self._sender.send((encode(ping), encode(suspect)), peer.address, crc=takes_crc(peer))
+        self.sender.send((encode(ping), encode(suspect)), peer.address, crc=takes_crc(peer))
 
     def tell_of_end(self, peer: Peer) -> None:
         """Tell a member that it is listed as left or failed: send it its leave, or a suspicion.
@@ -407,10 +389,10 @@ class Prober:
         notice: Dead | Suspect = Suspect(peer.incarnation, peer.name, self._local.name)
         if peer.state is State.LEFT:
             notice = Dead(peer.incarnation, peer.name, peer.name)
-        self._sender.send((encode(notice),), peer.address, crc=takes_crc(peer))
+        self.sender.send((encode(notice),), peer.address, crc=takes_crc(peer))
 
     def ping(self, seq: int, name: str, to: Address, *, with_gossip: bool = False) -> None:
-        self._sender.send((encode(self.ping_message(seq, name)),), to, with_gossip=with_gossip)
+        self.sender.send((encode(self.ping_message(seq, name)),), to, with_gossip=with_gossip)
 
     def ping_message(self, seq: int, name: str) -> Ping:
         local = self._local

@@ -1,5 +1,7 @@
 """Packets that are sent: encrypted, measured, and filled up with gossip."""
 
+from dataclasses import dataclass
+
 from serfd.protocol.context import Context
 from serfd.protocol.effects import Address, SendPacket
 from serfd.protocol.gossip.outbox import Outbox
@@ -13,18 +15,15 @@ CRC_PROTOCOL = 5
 """The gossip protocol version from which a peer understands checksums (spec/gossip 3.3)."""
 
 
+@dataclass(eq=False, repr=False)
 class Sender:
     """Sends packets of gossip, and other packets with or without gossip beside their own parts."""
 
-    def __init__(
-        self,
-        context: Context,
-        codec: PacketCodec,
-        outbox: Outbox,
-    ) -> None:
-        self._context = context
-        self._codec = codec
-        self._outbox = outbox
+    context: Context
+    codec: PacketCodec
+    outbox: Outbox
+
+    def __post_init__(self) -> None:
         self.oversized = 0
         """Packets that were not sent because they were longer than any datagram."""
 
@@ -37,12 +36,12 @@ class Sender:
         with_gossip: bool = False,
     ) -> None:
         """Send one packet. `with_gossip`: fill it up with waiting messages."""
-        if with_gossip and len(self._outbox):
-            parts = (*parts, *self._outbox.fill_beside(parts, to))
-        data = self._codec.seal(parts, crc=crc, nonce=self._context.nonce)
+        if with_gossip and len(self.outbox):
+            parts = (*parts, *self.outbox.fill_beside(parts, to))
+        data = self.codec.seal(parts, crc=crc, nonce=self.context.nonce)
         if len(data) > DATAGRAM_MAX:
             self.oversized += 1
-            self._context.log.warn_limited(
+            self.context.log.warn_limited(
                 "oversized",
                 "A packet of %d bytes for %s was not sent, UDP carries at most %d",
                 len(data),
@@ -50,13 +49,13 @@ class Sender:
                 DATAGRAM_MAX,
             )
             return
-        self._context.effects.append(SendPacket(data, to))
-        self._context.metrics.count("memberlist.udp.sent", len(data))
+        self.context.effects.append(SendPacket(data, to))
+        self.context.metrics.count("memberlist.udp.sent", len(data))
 
     def send_gossip(self, peer: Peer) -> None:
         """Send a member one packet of a gossip round, if any message is for it."""
         to = peer.address
-        parts = self._outbox.fill_round(to)
+        parts = self.outbox.fill_round(to)
         if parts:
             self.send(tuple(parts), to, crc=takes_crc(peer))
 

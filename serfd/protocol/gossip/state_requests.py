@@ -2,6 +2,7 @@
 
 import math
 from collections import deque
+from dataclasses import dataclass
 
 from serfd.base.bounded import BoundedMap
 from serfd.base.limits import Bucket
@@ -26,6 +27,7 @@ SMALL_CLUSTER_MAX = 32
 """Members up to which the push/pull interval is not stretched (spec/gossip 8.5)."""
 
 
+@dataclass(eq=False, repr=False)
 class StateRequests:
     """Starts every state exchange that is not part of a join.
 
@@ -33,22 +35,16 @@ class StateRequests:
     one. A request for a certain member's is dropped beyond the rate: its reason recurs if it lasts.
     """
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        table: MemberTable,
-        exchanges: Exchanges,
-        lag: Lag,
-    ) -> None:
-        self._context = context
-        self._config = config
-        self._table = table
-        self._exchanges = exchanges
-        self._lag = lag
+    context: Context
+    config: GossipConfig
+    table: MemberTable
+    exchanges: Exchanges
+    lag: Lag
+
+    def __post_init__(self) -> None:
         self._last_started_at = -math.inf
         self._rate = Bucket(REQUESTS_RATE, REQUESTS_BURST)
-        self._asked_at: BoundedMap[Address, float] = context.sizes.mapping(
+        self._asked_at: BoundedMap[Address, float] = self.context.sizes.mapping(
             "members asked for their state", ASKED_MAX
         )
         self._partners: deque[str] = deque(maxlen=PARTNERS_KEPT)
@@ -57,18 +53,18 @@ class StateRequests:
 
     def start(self) -> None:
         """Start exchanging state at the regular interval."""
-        interval = self._config.push_pull_interval
+        interval = self.config.push_pull_interval
         if interval > 0:
-            self._context.call_later(interval * (1 + self._context.rng.random()), self._due)
+            self.context.call_later(interval * (1 + self.context.rng.random()), self._due)
 
     def ask(self, address: Address, name: str | None = None) -> None:
         """Exchange state now with the member at this address."""
-        now = self._context.time.now
-        is_repeated = now < self._asked_at.get(address, -math.inf) + self._config.probe_timeout
+        now = self.context.time.now
+        is_repeated = now < self._asked_at.get(address, -math.inf) + self.config.probe_timeout
         if not is_repeated and now >= self._held_back_until and self._rate.take(now):
             self._last_started_at = now
             self._asked_at.renew(address, now)
-            self._exchanges.push_pull(address, member=name)
+            self.exchanges.push_pull(address, member=name)
 
     def ask_any(self, *, is_urgent: bool = False) -> None:
         """Exchange state now with any member.
@@ -79,31 +75,31 @@ class StateRequests:
 
     def ask_any_soon(self, *, with_another: bool = False) -> None:
         """Exchange state within a second; `with_another` member than the latest partners."""
-        if self._config.push_pull_interval > 0:
+        if self.config.push_pull_interval > 0:
             self.wants_new_partner |= with_another
-            self._bring_forward(EXCHANGE_DELAY * (1 + self._context.rng.random()) / 2)
+            self._bring_forward(EXCHANGE_DELAY * (1 + self.context.rng.random()) / 2)
 
     def _due(self) -> None:
         """Exchange state with a random member."""
-        now = self._context.time.now
-        interval = self._config.push_pull_interval
+        now = self.context.time.now
+        interval = self.config.push_pull_interval
         if interval > 0:
-            self._context.call_later(interval * self._interval_scale, self._due)
+            self.context.call_later(interval * self._interval_scale, self._due)
         # With that many extra draws, one is no recent partner, and `min` picks it.
         spare = PARTNERS_KEPT if self.wants_new_partner else 0
         self.wants_new_partner = False
-        if chosen := self._table.choose_alive(1 + spare, self._context.rng):
+        if chosen := self.table.choose_alive(1 + spare, self.context.rng):
             peer = min(chosen, key=lambda peer: peer.name in self._partners)
             self._partners.append(peer.name)
             # This exchange always starts, but counts against the rate of those on request.
             self._rate.charge(now, 1.0)
             self._last_started_at = now
-            self._exchanges.push_pull(peer.address, member=peer.name)
+            self.exchanges.push_pull(peer.address, member=peer.name)
 
     def _bring_forward(self, delay: float, *, is_urgent: bool = False) -> None:
         """Move the next exchange forward to `delay` seconds from now, as far as limits allow."""
-        now = self._context.time.now
-        timers = self._context.timers
+        now = self.context.time.now
+        timers = self.context.timers
         seconds_until_allowed = self._rate.missing(now) / REQUESTS_RATE
         due = now + max(delay, seconds_until_allowed)
         if not is_urgent:
@@ -115,11 +111,11 @@ class StateRequests:
     @property
     def _held_back_until(self) -> float:
         """When a node that holds back may start the next exchange, which is its costliest work."""
-        return self._last_started_at + self._config.tcp_timeout if self._lag.is_late else -math.inf
+        return self._last_started_at + self.config.tcp_timeout if self.lag.is_late else -math.inf
 
     @property
     def _interval_scale(self) -> int:
-        members = len(self._table)
+        members = len(self.table)
         if members <= SMALL_CLUSTER_MAX:
             return 1
         return math.ceil(math.log2(members) - math.log2(SMALL_CLUSTER_MAX)) + 1

@@ -102,11 +102,9 @@ AnyStream = TypeVar("AnyStream", bound=OpenStream)
 class HeldBytes:
     """Bytes that have arrived on streams and are still in memory."""
 
-    __slots__ = ("_by_host", "_held_max", "_held_share", "total")
+    __slots__ = ("_by_host", "total")
 
-    def __init__(self, *, held_max: int = HELD_MAX, held_share: int = HELD_SHARE) -> None:
-        self._held_max = held_max
-        self._held_share = held_share
+    def __init__(self) -> None:
         self._by_host: Counter[str] = Counter()
         self.total = 0
         """Bytes from all hosts."""
@@ -121,7 +119,7 @@ class HeldBytes:
     def giving_way(self, stream: AnyStream, streams: Iterable[AnyStream]) -> AnyStream:
         """Return the stream to close because `stream`, one of `streams`, exceeds a limit."""
         host = stream.peer.host
-        if self._by_host[host] > self._held_share:
+        if self._by_host[host] > HELD_SHARE:
             return stream
         networks: Counter[str] = Counter()
         for owner, held in self._by_host.items():
@@ -140,8 +138,8 @@ class HeldBytes:
         """Why a stream must be closed when one of this host holds `size` bytes, or None."""
         if size <= ALWAYS_HELD_MAX:
             return None
-        if self._by_host[host] > self._held_share:
-            return f"the streams of one host hold over {self._held_share} bytes"
-        if self.total > self._held_max:
-            return f"all streams hold over {self._held_max} bytes"
+        if self._by_host[host] > HELD_SHARE:
+            return f"the streams of one host hold over {HELD_SHARE} bytes"
+        if self.total > HELD_MAX:
+            return f"all streams hold over {HELD_MAX} bytes"
         return None

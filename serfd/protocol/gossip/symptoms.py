@@ -1,7 +1,7 @@
 """What gossip notices in passing that may explain a fault. The protocol decides nothing by it.
 
 That is: stalls of this process, accusations against this node, probes that only TCP answers, how
-each member was declared failed, and messages with parts that this release lacks.
+each member was declared failed, dropped input, and messages with parts that this release lacks.
 """
 
 import math
@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from serfd.base.bounded import BoundedMap
 from serfd.base.limits import Bucket
 from serfd.protocol.context import Context
+from serfd.protocol.effects import Address
 from serfd.protocol.formats import NAMED_MAX
 
 STALL_MIN = 1.0
@@ -39,6 +40,8 @@ class Symptoms:
         self._listener: Callable[[str, str], None] | None = None
         self.count = 0
         """Grows with each sign that the network may be at fault."""
+        self.dropped = 0
+        """The number of packets, messages and streams that were dropped."""
         self.unheard_probes = 0
         """Probes that only TCP has answered. `Prober` resets it whenever a packet arrives."""
         self._accusations: deque[tuple[float, str]] = deque(maxlen=ACCUSATIONS)
@@ -61,6 +64,11 @@ class Symptoms:
     def subscribe(self, listener: Callable[[str, str], None]) -> None:
         """From now on, call `listener` with a kind and a sentence for what happens to this node."""
         self._listener = listener
+
+    def drop(self, what: str, source: Address, why: object) -> None:
+        """Count and log input that is dropped. `what`: one of a few fixed words."""
+        self.dropped += 1
+        self._context.log.warn_limited(what, "Dropped a %s from %s: %s", what, source, why)
 
     def answered_by_stream_only(self) -> None:
         """A member has answered a probe over TCP, but not over UDP."""

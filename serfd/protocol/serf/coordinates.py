@@ -5,11 +5,13 @@ between the member and the network. Each round trip pulls this node's coordinate
 the other member's, or pushes it away. Vivaldi, SIGCOMM 2004; spec/serf 14.
 """
 
+from collections import deque
 from math import dist, fsum, hypot, inf
 from operator import add, sub
 from random import Random
 from typing import Any, NamedTuple
 
+from serfd.base.bounded import BoundedMap
 from serfd.base.errors import WireError
 from serfd.base.limits import MEMBERS_MAX
 from serfd.protocol.wire.gomsgpack import pack, unpack
@@ -125,18 +127,16 @@ class CoordinateClient:
     """This node's coordinate, and those of the members it has probed."""
 
     __slots__ = (
-        "_members_max", "_neighbours", "_next_sample", "_own_name", "_rng", "_samples", "own",
+        "_neighbours", "_own_name", "_rng", "_samples", "own",
         "resets",
     )  # fmt: skip
 
-    def __init__(self, own_name: str, rng: Random, *, members_max: int = MEMBERS_MAX) -> None:
-        """`members_max`: of more members, the one probed first is forgotten."""
+    def __init__(self, own_name: str, rng: Random) -> None:
         self._own_name = own_name
         self._rng = rng
-        self._members_max = members_max
-        self._neighbours: dict[str, _Neighbour] = {}
-        self._samples = [0.0] * ADJUSTMENT_WINDOW
-        self._next_sample = 0
+        self._neighbours: BoundedMap[str, _Neighbour] = BoundedMap(MEMBERS_MAX)
+        """Of too many, the one probed first is forgotten."""
+        self._samples: deque[float] = deque(maxlen=ADJUSTMENT_WINDOW)
         self.own = ORIGIN
         """This node's coordinate; only `update` changes it."""
         self.resets = 0
@@ -172,12 +172,8 @@ class CoordinateClient:
     def _filter_latency(self, node: str, other: Coordinate, rtt: float) -> float:
         """Remember a round trip to a member and return the median of the latest ones."""
         neighbour = self._neighbours.get(node)
-        if neighbour is None:
-            if len(self._neighbours) >= self._members_max:
-                del self._neighbours[next(iter(self._neighbours))]
-            rtts: tuple[float, ...] = (rtt,)
-        else:
-            rtts = (*neighbour.rtts[1 - LATENCY_FILTER_SIZE :], rtt)
+        earlier = () if neighbour is None else neighbour.rtts[1 - LATENCY_FILTER_SIZE :]
+        rtts = (*earlier, rtt)
         self._neighbours[node] = _Neighbour(other, rtts)
         return sorted(rtts)[len(rtts) // 2]
 
@@ -195,8 +191,7 @@ class CoordinateClient:
     def _adjust(self, other: Coordinate, rtt: float) -> None:
         """Update the adjustment: half of the mean by which recent round trips were mispredicted."""
         own = self.own
-        self._samples[self._next_sample] = rtt - _raw_distance(own, other)
-        self._next_sample = (self._next_sample + 1) % ADJUSTMENT_WINDOW
+        self._samples.append(rtt - _raw_distance(own, other))
         adjustment = fsum(self._samples) / (2 * ADJUSTMENT_WINDOW)
         self.own = Coordinate(own.vec, own.error, adjustment, own.height)
 

@@ -12,22 +12,16 @@ from serfd.events import UserEvent
 from serfd.protocol.serf.handled import time_of
 
 HELD_MAX = 4096
-"""Lamport times whose events are held back for a missing one."""
+"""Lamport times whose events are held back; with so many, the missing ones are given up."""
 
 
 class EventOrder:
     """Holds an event back only while an earlier one is missing, or may be."""
 
-    __slots__ = ("_awaited", "_gave_up", "_held", "_held_max", "_last_released", "is_paused")
+    __slots__ = ("_awaited", "_gave_up", "_held", "_last_released", "is_paused")
 
-    def __init__(
-        self, *, held_max: int = HELD_MAX, gave_up: Callable[[range], None] = lambda _: None
-    ) -> None:
-        """`held_max`: with events of this many times held back, the missing ones are given up.
-
-        `gave_up` gets each run of times that `give_up` passes without an event.
-        """
-        self._held_max = held_max
+    def __init__(self, *, gave_up: Callable[[range], None] = lambda _: None) -> None:
+        """`gave_up` gets each run of times that `give_up` passes without an event."""
         self._gave_up = gave_up
         self._last_released: int | None = None
         self._held: dict[int, list[UserEvent]] = {}
@@ -64,7 +58,7 @@ class EventOrder:
 
     def wait_for(self, digest: bytes) -> None:
         """Hold back the events that are later than the one with this digest, until it `arrived`."""
-        if len(self._awaited) < self._held_max:
+        if len(self._awaited) < HELD_MAX:
             self._awaited[digest] = time_of(digest)
 
     def arrived(self, digest: bytes) -> None:
@@ -89,7 +83,7 @@ class EventOrder:
             self._last_released = max(self.last, event.ltime)
             return [event]
         self._held.setdefault(event.ltime, []).append(event)
-        if len(self._held) >= self._held_max:
+        if len(self._held) >= HELD_MAX:
             return self.give_up(self.newest)
         if has_more:
             return self.release(up_to=event.ltime)

@@ -23,11 +23,7 @@ QueryKey = tuple[int, int]
 class HeardQueries:
     """Open queries by their Lamport time and id."""
 
-    def __init__(
-        self, *, queries_max: int = HEARD_MAX, queries_each_max: int = HEARD_EACH_MAX
-    ) -> None:
-        self._queries_max = queries_max
-        self._queries_each_max = queries_each_max
+    def __init__(self) -> None:
         self._queries: dict[QueryKey, HeardQuery] = {}
         self._askers: dict[QueryKey, Hashable] = {}
         self._by_asker: dict[Hashable, OrderedDict[QueryKey, None]] = {}
@@ -42,9 +38,9 @@ class HeardQueries:
     def add(self, key: QueryKey, query: HeardQuery, asker: Hashable) -> QueryKey | None:
         """Open a query. Return the key of the query that it displaced, if any."""
         displaced = None
-        if len(self._by_asker.get(asker, ())) >= self._queries_each_max:
+        if len(self._by_asker.get(asker, ())) >= HEARD_EACH_MAX:
             displaced = next(iter(self._by_asker[asker]))
-        elif len(self._queries) >= self._queries_max:
+        elif len(self._queries) >= HEARD_MAX:
             most = max(self._by_asker, key=lambda asker: len(self._by_asker[asker]))
             displaced = next(iter(self._by_asker[most]))
         if displaced is not None:

@@ -7,11 +7,12 @@ those; for one without, they are past. This module tells the merging of states w
 import math
 from collections import Counter
 from collections.abc import Collection, Container, Iterable, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
 from serfd.base.errors import CommandError
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Address, Command, Finish
+from serfd.protocol.effects import Address, Command
 from serfd.protocol.gossip.join import JoinRun
 from serfd.protocol.gossip.memberlist import Memberlist
 from serfd.protocol.serf.leaving import Leaving, Stage
@@ -40,37 +41,31 @@ class JoinAsked(NamedTuple):
     replay: bool
 
 
+@dataclass(eq=False, repr=False)
 class Joins:
     """Starts the joins, and announces this node when a member has answered."""
 
-    def __init__(
-        self,
-        context: Context,
-        memberlist: Memberlist,
-        membership: Membership,
-        leaving: Leaving,
-        *,
-        skips_history: bool,
-        is_meant_to_join: bool,
-        reports_missed: bool,
-    ) -> None:
-        self._context = context
-        self._memberlist = memberlist
-        self._membership = membership
-        self._leaving = leaving
+    context: Context
+    memberlist: Memberlist
+    membership: Membership
+    leaving: Leaving
+    _: KW_ONLY
+    skips_history: bool
+    """Whether this node is to join without replay, and does not know what it has handled."""
+    is_meant_to_join: bool
+    reports_missed: bool
+    """Whether the events in their states are reported as missed, and not just ignored."""
+
+    def __post_init__(self) -> None:
         # A node that is not about to join would miss new events and queries for nothing.
-        self._echoes_until = context.time.now + (ECHO_TIME if is_meant_to_join else 0)
+        self._echoes_until = self.context.time.now + (ECHO_TIME if self.is_meant_to_join else 0)
         self._past_until = math.inf
         """Until when, in monotonic seconds, the events in answers to a join count as past."""
         self._answered_at = -math.inf
         self._running_by_replay: Counter[bool] = Counter()
-        self.skips_history = skips_history
-        """Whether this node is to join without replay, and does not know what it has handled."""
         self._former_cluster: frozenset[str] = frozenset()
         self.former_peers: frozenset[str] = frozenset()
         """After a restart without replay: the former members that no state has listed yet."""
-        self.reports_missed = reports_missed
-        """Whether the events in their states are reported as missed, and not just ignored."""
         self._return_until = -math.inf
         self.may_have_handled_more = False
         """Whether the snapshot may lack events that this node has handled."""
@@ -103,11 +98,11 @@ class Joins:
         met = self.former_peers.intersection(listed) if self.former_peers else frozenset()
         if self.may_have_handled_more:
             # A member beyond a partition may be the only one that has such an event.
-            table = self._memberlist.table
+            table = self.memberlist.table
             met = frozenset(name for name in met if (peer := table.get(name)) and peer.is_present)
         if met:
             self.former_peers -= met
-            self._return_until = self._context.time.now + ECHO_TIME
+            self._return_until = self.context.time.now + ECHO_TIME
         return bool(met) or self.is_returning
 
     def answered_again(self, listed: Container[str]) -> None:
@@ -115,14 +110,14 @@ class Joins:
 
         If that lists this node, a partition may be healing, so its past events were missed here.
         """
-        if self._memberlist.local.name in listed:
-            self._return_until = self._context.time.now + ECHO_TIME
+        if self.memberlist.local.name in listed:
+            self._return_until = self.context.time.now + ECHO_TIME
 
     def meets_other_cluster(self, listed: Collection[str], *, join: bool) -> bool:
         """Whether a node that `resume`s has got its first states from a cluster that is not its."""
         if not self._replays_only_among.isdisjoint(listed):
             self._replays_only_among = frozenset()
-        own_name = self._memberlist.local.name  # A node may join itself.
+        own_name = self.memberlist.local.name  # A node may join itself.
         if not self._replays_only_among or all(name == own_name for name in listed):
             return False
         return not self.has_met or (join and self.has_just_joined)
@@ -130,12 +125,12 @@ class Joins:
     @property
     def has_met(self) -> bool:
         """Whether another node's state has been merged."""
-        return self._memberlist.contact.standing.has_met
+        return self.memberlist.contact.standing.has_met
 
     @property
     def is_returning(self) -> bool:
         """Whether the events that this node takes for past were meant for it."""
-        return self.reports_missed and self._context.time.now <= self._return_until
+        return self.reports_missed and self.context.time.now <= self._return_until
 
     def is_from_outage(self, ltime: int) -> bool:
         """Whether a gossiped event is older than this node's return, although a peer lacked it."""
@@ -143,7 +138,7 @@ class Joins:
 
     def expect_echoes(self) -> None:
         """This node was a member just now, so gossip may repeat what it has handled."""
-        self._echoes_until = self._context.time.now + ECHO_TIME
+        self._echoes_until = self.context.time.now + ECHO_TIME
 
     def replay_only_in(self, former_cluster: frozenset[str]) -> None:
         """Skip past events, unless the first state, or an answer to a join, has one of these.
@@ -162,7 +157,7 @@ class Joins:
     @property
     def ignores_gossip(self) -> bool:
         """Whether gossiped events and queries may be from before a restart."""
-        return self.cannot_tell_past_yet and self._context.time.now < self._echoes_until
+        return self.cannot_tell_past_yet and self.context.time.now < self._echoes_until
 
     @property
     def has_just_joined(self) -> bool:
@@ -174,7 +169,7 @@ class Joins:
         # A state lists digests of handled events, which a joining node takes for past. An event of
         # the last `PAST_WINDOW` is left out: it may have been sent after another member answered
         # that join, and the joining node must then deliver it.
-        return self._context.time.now - PAST_WINDOW
+        return self.context.time.now - PAST_WINDOW
 
     def ignores_past_events(self, *, join: bool) -> bool:
         """Whether the events in a peer's state are ignored; `join`: it belongs to a join.
@@ -184,21 +179,21 @@ class Joins:
 
         Call it once for each state: it also records the time of an answer.
         """
-        now = self._context.time.now
+        now = self.context.time.now
         is_joining_without_replay = self._running_by_replay[False] > 0
         is_first = not self.has_met
         is_answer = join or (is_first and is_joining_without_replay)
         # Any answer may be the cluster's: the first may come from a node that has just started too.
         if (is_first or is_joining_without_replay) and any(
-            map(self._memberlist.table.get, self._former_cluster)
+            map(self.memberlist.table.get, self._former_cluster)
         ):
-            self._context.log.info("The snapshot lists members of this cluster: replaying events")
+            self.context.log.info("The snapshot lists members of this cluster: replaying events")
             self._former_cluster = frozenset()
             self.skips_history = False
             self._past_until = -math.inf  # also for further answers to the joins that are running
         # The first answer opens `PAST_WINDOW`. If no other member is known, the answer came from
         # this node itself, whose own address may be in the join list; that does not count.
-        if is_answer and self._memberlist.table.anyone_else:
+        if is_answer and self.memberlist.table.anyone_else:
             self._past_until = min(self._past_until, now + PAST_WINDOW)
             self._answered_at = now
         # This node does not know what it has handled before, so the first state is all past even if
@@ -210,19 +205,19 @@ class Joins:
     def start(self, addresses: Sequence[Address], *, replay: bool) -> Command[Joined]:
         """Exchange state with each address. With `replay`, recent user events are emitted."""
         command: Command[Joined] = Command(f"join {', '.join(map(str, addresses))}")
-        if self._leaving.stage is not Stage.ALIVE:
+        if self.leaving.stage is not Stage.ALIVE:
             error = CommandError("Serf can't Join after Leave or Shutdown")
-            self._context.effects.append(Finish(command, error))
+            self.context.finish(command, error)
             return command
         self._running_by_replay[replay] += 1
         if not replay:
             self._past_until = math.inf
-        self._memberlist.join(addresses, handle=JoinAsked(command, replay))
+        self.memberlist.join(addresses, handle=JoinAsked(command, replay))
         return command
 
     def over(self, asked: JoinAsked, join: JoinRun) -> None:
         """Finish a join whose addresses were all tried; announce this node if any has answered."""
         self._running_by_replay[asked.replay] -= 1
-        if join.contacted and self._leaving.stage is Stage.ALIVE:
-            self._membership.send_join_intent()
-        self._context.effects.append(Finish(asked.command, Joined(join.contacted, join.failures)))
+        if join.contacted and self.leaving.stage is Stage.ALIVE:
+            self.membership.send_join_intent()
+        self.context.finish(asked.command, Joined(join.contacted, join.failures))

@@ -6,12 +6,13 @@ keys. The primary key is the one that encrypts.
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 
 from serfd.base.errors import CommandError
 from serfd.base.text import shown
 from serfd.events import Status
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Command, Finish, SaveKeyring
+from serfd.protocol.effects import Command, SaveKeyring
 from serfd.protocol.serf.keys import (
     FILE_ONLY,
     LIST,
@@ -47,39 +48,27 @@ NOT_SAVED = "a restart undoes this change: set state_dir, or update encrypt_key"
 MISSED = "missed this change while failed, and needs a current key to rejoin"
 
 
+@dataclass(eq=False, repr=False)
 class KeyringQueries:
     """Sends the key queries of this node's owner, one after the other, and answers all others."""
 
-    def __init__(
-        self,
-        context: Context,
-        own_name: str,
-        keyring: Keyring,
-        members: Members,
-        sender: QuerySender,
-        receiver: QueryReceiver,
-        *,
-        saves_keyring: bool,
-        is_file_only: bool,
-        response_size_limit: int,
-        exchange_now: Callable[[], None],
-    ) -> None:
-        """`saves_keyring`: the keys have a file, so a change is answered once it is written.
+    context: Context
+    own_name: str
+    keyring: Keyring
+    members: Members
+    sender: QuerySender
+    receiver: QueryReceiver
+    _: KW_ONLY
+    saves_keyring: bool
+    """Whether the keys have a file, so that a change is answered once it is written."""
+    is_file_only: bool
+    """The setting `keys_from_file_only`."""
+    response_size_limit: int
+    exchange_now: Callable[[], None]
+    """Starts a state exchange with some member."""
 
-        `is_file_only`: the setting `keys_from_file_only`. `exchange_now` starts a state exchange
-        with some member.
-        """
-        self._context = context
-        self._own_name = own_name
-        self._keyring = keyring
-        self._members = members
-        self._sender = sender
-        self._receiver = receiver
-        self._saves_keyring = saves_keyring
-        self._configured_keys = set(keyring.keys)
-        self._is_file_only = is_file_only
-        self._response_size_limit = response_size_limit
-        self._exchange_now = exchange_now
+    def __post_init__(self) -> None:
+        self._configured_keys = set(self.keyring.keys)
         self._queued_commands: deque[tuple[Command[KeyResult], str, bytes]] = deque()
         """The query of the first one is open."""
         self._unsaved: deque[tuple[HeardQuery, KeyResponse] | None] = deque()
@@ -94,14 +83,14 @@ class KeyringQueries:
         """Ask all members to install, use, remove or list keys; `key` is base64."""
         command: Command[KeyResult] = Command(query)
         try:
-            if self._is_file_only and query != LIST:
+            if self.is_file_only and query != LIST:
                 # The query would show the key to every machine that has the present one.
                 raise CommandError(FILE_ONLY)
             raw = b"" if query == LIST else decode_base64(key)
             if len(self._queued_commands) >= CHANGES_MAX:
                 raise CommandError(f"{CHANGES_MAX} key changes wait already; try later")
         except CommandError as error:
-            self._context.effects.append(Finish(command, error))
+            self.context.finish(command, error)
             return command
         self._queued_commands.append((command, query, raw))
         if len(self._queued_commands) == 1:
@@ -110,8 +99,8 @@ class KeyringQueries:
 
     def replace(self, keys: Sequence[bytes]) -> None:
         """Replace this node's keys, and tell no member. Raises CommandError."""
-        self._keyring.replace(keys)
-        self._context.log.info("The keys are now: %s", fingerprints(self._keyring.keys))
+        self.keyring.replace(keys)
+        self.context.log.info("The keys are now: %s", fingerprints(self.keyring.keys))
 
     def clock_learned(self, query_ltime: int, *, asked: bool, join: bool) -> None:
         """Learn from a peer's state the Lamport time from which key changes are obeyed.
@@ -123,10 +112,10 @@ class KeyringQueries:
         # overtake a change that is still being gossiped, and this node would refuse that.
         if asked and (join or self._obeys_from_ltime is None):
             self._obeys_from_ltime = max(self._obeys_from_ltime or 0, query_ltime)
-        elif self._obeys_from_ltime is None and self._keyring.keys:
+        elif self._obeys_from_ltime is None and self.keyring.keys:
             # So far, only others have sent their state unasked, as when they join this node. Ask
             # for one now, so that the time is known before a key change arrives.
-            self._exchange_now()
+            self.exchange_now()
 
     def answer(self, heard: HeardQuery) -> None:
         """Answer a key query, and change this node's keyring accordingly.
@@ -135,19 +124,19 @@ class KeyringQueries:
         packet could bring back a key that was removed, if it is sealed with a key still in use.
         """
         query = heard.message.name
-        if self._is_file_only:
+        if self.is_file_only:
             if query != LIST:
                 self._log_refusal(heard, FILE_ONLY)
-            self._respond(heard, answer_without_keys(query, self._keyring))
+            self._respond(heard, answer_without_keys(query, self.keyring))
             return
         if query != LIST and self._is_old(heard.message):
             self._log_refusal(heard, TOO_OLD)
             self._respond(heard, refusal(TOO_OLD))
             return
-        response = apply_key_query(query, heard.message.payload, self._keyring)
+        response = apply_key_query(query, heard.message.payload, self.keyring)
         if not response.result or query == LIST:
             self._respond(heard, response)
-        elif self._saves_keyring:
+        elif self.saves_keyring:
             self._save((heard, response))
         elif self._outlasts_restart(heard.message):
             self._respond(heard, response)
@@ -159,7 +148,7 @@ class KeyringQueries:
         waiting = self._unsaved.popleft()
         if waiting is None:
             if error is not None:
-                self._context.log.error("%s", error)
+                self.context.log.error("%s", error)
             return
         heard, response = waiting
         if error is not None:
@@ -171,25 +160,25 @@ class KeyringQueries:
 
         That happens when the cluster changed its keys while this node was away.
         """
-        if key not in self._keyring.keys:
+        if key not in self.keyring.keys:
             return
-        if self._is_file_only:
+        if self.is_file_only:
             # n1 has moved on to a new primary and reaches only n2, which is being shut out and
             # knows just the old key. If n1 went back to that key, n2 could read it again.
-            self._context.log.warn_limited(
+            self.context.log.warn_limited(
                 "primary key",
                 "A member knows key %d of keyring_file but not the first, which this node keeps "
                 "using. If no member has the first key, edit the file and reload serfd",
-                self._keyring.keys.index(key) + 1,
+                self.keyring.keys.index(key) + 1,
             )
             return
-        self._context.log.warning(
+        self.context.log.warning(
             "The cluster does not know the primary key any more: key %d of the keyring takes its "
             "place",
-            self._keyring.keys.index(key) + 1,
+            self.keyring.keys.index(key) + 1,
         )
-        self._keyring.use(key)
-        if self._saves_keyring:
+        self.keyring.use(key)
+        if self.saves_keyring:
             self._save(None)
 
     def _outlasts_restart(self, change: QueryMessage) -> bool:
@@ -201,7 +190,7 @@ class KeyringQueries:
 
     def _is_old(self, change: QueryMessage) -> bool:
         # Without keys, the change fails for that reason instead. This node's own is no replay.
-        if not self._keyring.keys or self._sender.is_own(change):
+        if not self.keyring.keys or self.sender.is_own(change):
             return False
         # Until a member has told the time, any change may be a recorded one.
         return self._obeys_from_ltime is None or change.ltime < max(
@@ -211,33 +200,31 @@ class KeyringQueries:
     def _log_refusal(self, heard: HeardQuery, why: str) -> None:
         query = heard.message.name
         source = shown(heard.message.source_node)
-        self._context.log.warn_limited("key change", "Not obeying %s of %s: %s", query, source, why)
+        self.context.log.warn_limited("key change", "Not obeying %s of %s: %s", query, source, why)
 
     def _save(self, waiting: tuple[HeardQuery, KeyResponse] | None) -> None:
         """Save the keyring; `waiting` is a query to answer afterwards, with the response."""
         self._unsaved.append(waiting)
-        self._context.effects.append(SaveKeyring(self._keyring.keys))
+        self.context.effects.append(SaveKeyring(self.keyring.keys))
 
     def _respond(self, heard: HeardQuery, response: KeyResponse) -> None:
-        empty = heard.response(self._own_name, b"")
-        answer = truncated(response, empty, self._response_size_limit)
+        empty = heard.response(self.own_name, b"")
+        answer = truncated(response, empty, self.response_size_limit)
         try:
-            self._receiver.answer(heard, answer.payload)
+            self.receiver.answer(heard, answer.payload)
         except CommandError as error:
-            self._context.log.error_limited("answer", "failed to respond to key query: %s", error)
+            self.context.log.error_limited("answer", "failed to respond to key query: %s", error)
 
     def _ask_next(self) -> None:
         """Send the query of the first command; commands whose query cannot be sent have failed."""
         while self._queued_commands:
             command, query, key = self._queued_commands[0]
-            alive = {record.peer.name for record in self._members if record.status is Status.ALIVE}
+            alive = {record.peer.name for record in self.members if record.status is Status.ALIVE}
             change = KeyChange(query, key, len(alive), self._report, is_awaited=alive.__contains__)
             try:
-                self._sender.ask(
-                    change.query, encode(KeyRequest(change.key)), QueryParams(), change
-                )
+                self.sender.ask(change.query, encode(KeyRequest(change.key)), QueryParams(), change)
             except CommandError as error:
-                self._context.effects.append(Finish(command, error))
+                self.context.finish(command, error)
                 self._queued_commands.popleft()
             else:
                 return
@@ -246,7 +233,7 @@ class KeyringQueries:
         """Finish the first command, and go on with the next."""
         command, query, _ = self._queued_commands.popleft()
         if query != LIST and not result.error:
-            messages = dict.fromkeys(self._members.failed, MISSED) | result.messages
+            messages = dict.fromkeys(self.members.failed, MISSED) | result.messages
             result = result._replace(messages=messages)
-        self._context.effects.append(Finish(command, result))
+        self.context.finish(command, result)
         self._ask_next()

@@ -4,7 +4,9 @@ Serf's internal queries install, use, remove and list keys (spec/serf 12.1).
 """
 
 import base64
+from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
 from serfd.base.errors import CommandError, WireError
@@ -120,38 +122,31 @@ def truncated(response: KeyResponse, empty: QueryResponse, limit: int) -> QueryR
     return answer
 
 
+@dataclass(eq=False, repr=False)
 class KeyChange:
     """Counts the answers to one key query of this node; it is the query's `Asker`."""
 
-    def __init__(
-        self,
-        query: str,
-        key: bytes,
-        nodes: int,
-        report: Callable[[KeyResult], None],
-        *,
-        is_awaited: Callable[[str], bool] = lambda name: True,
-    ) -> None:
-        """`nodes`: how many members are alive, each of which should answer.
+    query: str
+    key: bytes
+    nodes: int
+    """How many members are alive, each of which should answer."""
+    report: Callable[[KeyResult], None]
+    """Gets the result when the query has ended."""
+    _: KW_ONLY
+    is_awaited: Callable[[str], bool] = lambda name: True
+    """Says whether a member is one of those `nodes`."""
 
-        `is_awaited` says whether a member is one of those. `report` is called with the result when
-        the query has ended.
-        """
-        self.query = query
-        self.key = key
-        self._nodes = nodes
-        self._report = report
-        self._is_awaited = is_awaited
+    def __post_init__(self) -> None:
         self._messages: dict[str, str] = {}
-        self._keys: dict[str, int] = {}
+        self._keys: Counter[str] = Counter()
         self._errors = 0
         self._responses = 0
 
     def answered(self, answer: QueryAnswer) -> None:
         self._responses += 1
-        if not self._is_awaited(answer.sender):
+        if not self.is_awaited(answer.sender):
             # The answer of a leaving or new member must not stand in for one that is missing.
-            self._nodes += 1
+            self.nodes += 1
         try:
             response = decode(answer.payload, [KEY_RESPONSE])
         except WireError as error:
@@ -163,22 +158,23 @@ class KeyChange:
             self._messages[answer.sender] = response.message
         if not response.result:
             self._errors += 1
-        for key in response.keys:
-            self._keys[key] = self._keys.get(key, 0) + 1
+        self._keys.update(response.keys)
 
     @property
     def has_enough(self) -> bool:
         """Whether every node has answered."""
-        return self._responses >= self._nodes
+        return self._responses >= self.nodes
 
     def over(self, done: QueryDone) -> None:
         error = ""
         if self._errors:
-            error = f"{self._errors}/{self._nodes} nodes reported failure"
-        elif self._responses != self._nodes:
-            error = f"{self._responses}/{self._nodes} nodes reported success"
-        self._report(
-            KeyResult(self._messages, self._keys, self._nodes, self._errors, self._responses, error)
+            error = f"{self._errors}/{self.nodes} nodes reported failure"
+        elif self._responses != self.nodes:
+            error = f"{self._responses}/{self.nodes} nodes reported success"
+        self.report(
+            KeyResult(
+                self._messages, dict(self._keys), self.nodes, self._errors, self._responses, error
+            )
         )
 
 

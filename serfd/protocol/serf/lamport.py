@@ -11,20 +11,16 @@ STEP_MAX = 4096
 class LamportClock:
     """A counter that is always ahead of the times in all messages seen. Lamport 1978."""
 
-    __slots__ = ("_time",)
+    __slots__ = ("time",)
 
     def __init__(self) -> None:
-        self._time = 1
-
-    @property
-    def time(self) -> int:
-        """The Lamport time of this node's next message."""
-        return self._time
+        self.time = 1
+        """The Lamport time of this node's next message. Only this class assigns it."""
 
     def increment(self) -> int:
         """Advance by one and return the new time."""
-        self._time += 1
-        return self._time
+        self.time += 1
+        return self.time
 
     def observe(self, seen: int) -> None:
         """Advance past a time that a message carries; never go back.
@@ -32,8 +28,8 @@ class LamportClock:
         For a time out of reach, advance as far as possible and raise WireError. In HashiCorp's
         Serf, the clock follows any time and wraps to 0.
         """
-        here = self._time
+        here = self.time
         reach = max(LEAP_MAX, here + STEP_MAX)
-        self._time = max(here, min(seen, reach) + 1)
+        self.time = max(here, min(seen, reach) + 1)
         if seen > reach:
             raise WireError(f"LTime {seen} is out of reach of the clock, at {here}")

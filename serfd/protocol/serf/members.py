@@ -5,6 +5,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sized
+from dataclasses import KW_ONLY, dataclass
 from functools import lru_cache
 from typing import NamedTuple
 from weakref import WeakValueDictionary
@@ -119,25 +120,19 @@ class IntentDecision(NamedTuple):
 _OLD = IntentDecision(spread=False)
 
 
+@dataclass(eq=False, repr=False)
 class Members:
     """All members by name, in any status. It decides what rumours and intents mean."""
 
-    def __init__(
-        self,
-        own_name: str,
-        *,
-        members_max: int = MEMBERS_MAX,
-        names_size_max: int = NAMES_SIZE_MAX,
-        date: Callable[[], float] = lambda: 0.0,
-    ) -> None:
-        """`surplus` names a member to forget when there are more than these limits.
+    own_name: str
+    _: KW_ONLY
+    members_max: int = MEMBERS_MAX
+    names_size_max: int = NAMES_SIZE_MAX
+    """Beyond this limit or `members_max`, `surplus` names a member to forget."""
+    date: Callable[[], float] = lambda: 0.0
+    """Returns the wall-clock time of the present input, for `MemberRecord.since`."""
 
-        `date` returns the wall-clock time of the present input, for `MemberRecord.since`.
-        """
-        self._own_name = own_name
-        self._members_max = members_max
-        self._names_size_max = names_size_max
-        self._date = date
+    def __post_init__(self) -> None:
         self._records: dict[str, MemberRecord] = {}
         self.failed: dict[str, MemberRecord] = {}
         self.left: dict[str, MemberRecord] = {}
@@ -170,8 +165,7 @@ class Members:
 
     def status_counts(self) -> Counter[Status]:
         """Return the number of members in each status."""
-        kinds: dict[Status, Sized]
-        kinds = {
+        kinds: dict[Status, Sized] = {
             Status.LEAVING: self._leave_intent_at,
             Status.LEFT: self.left,
             Status.FAILED: self.failed,
@@ -189,9 +183,7 @@ class Members:
         record = self._records.get(peer.name)
         self.updated(peer.name)
         if record is None:
-            record = self._records[peer.name] = MemberRecord(
-                peer, self._date() if is_news else None
-            )
+            record = self._records[peer.name] = MemberRecord(peer, self.date() if is_news else None)
             self._names_size += _cost(peer.name)
             # Intents and rumours travel separately, so an intent may have come first. A leave
             # does not make the member LEAVING: it is mostly the echo of a prune, or from an earlier
@@ -245,7 +237,7 @@ class Members:
             return self._keep_early_intent(name, Intent(ltime=ltime, at=now))
         if ltime <= record.status_ltime:
             return _OLD
-        if name == self._own_name and record.status is Status.ALIVE and not own_leave:
+        if name == self.own_name and record.status is Status.ALIVE and not own_leave:
             # Somebody forces this node to leave, or the intent is from its earlier life.
             return IntentDecision(spread=False, refute=True)
         record.status_ltime = ltime
@@ -280,7 +272,7 @@ class Members:
         """
         for name, since in list(self._leave_intent_at.items()):
             record = self._records[name]
-            is_there = record.peer.state is State.ALIVE and name != self._own_name
+            is_there = record.peer.state is State.ALIVE and name != self.own_name
             if is_there and now - since > LEAVING_MAX:
                 self._enter(record, Status.ALIVE)
 
@@ -302,8 +294,8 @@ class Members:
 
         Return None if there are not too many, or if all of them are alive.
         """
-        is_count_fine = len(self._records) <= self._members_max
-        if is_count_fine and self._names_size <= self._names_size_max:
+        is_count_fine = len(self._records) <= self.members_max
+        if is_count_fine and self._names_size <= self.names_size_max:
             return None
         # Both dictionaries are in the order in which their members got that status.
         oldest = [next(iter(gone.values())) for gone in (self.failed, self.left) if gone]
@@ -312,11 +304,8 @@ class Members:
     def erase(self, record: MemberRecord) -> None:
         name = record.peer.name
         self._names_size -= _cost(name)
-        self.updated(name)
+        self._clear_status(name)
         del self._records[name]
-        self._leave_intent_at.pop(name, None)
-        self.failed.pop(name, None)
-        self.left.pop(name, None)
 
     def _keep_early_intent(self, name: str, intent: Intent) -> IntentDecision:
         if name_fault(name) is not None:
@@ -332,17 +321,21 @@ class Members:
 
     def _enter(self, record: MemberRecord, status: Status) -> None:
         name = record.peer.name
-        self.updated(name)
-        self.failed.pop(name, None)
-        self.left.pop(name, None)
-        self._leave_intent_at.pop(name, None)
+        self._clear_status(name)
         if status is not record.status:
-            record.since = self._date()
+            record.since = self.date()
         record.status = status
         if status is Status.FAILED:
             self.failed[name] = record
         elif status is Status.LEFT:
             self.left[name] = record
+
+    def _clear_status(self, name: str) -> None:
+        """Take a member off the list of its status, which is about to change."""
+        self.updated(name)
+        self.failed.pop(name, None)
+        self.left.pop(name, None)
+        self._leave_intent_at.pop(name, None)
 
 
 def _cost(name: str) -> int:

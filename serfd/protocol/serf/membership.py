@@ -1,6 +1,7 @@
 """Members as Serf sees them: intents, membership events, pruning and reaping (spec/serf 6)."""
 
 from collections.abc import Hashable, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import Protocol
 
 from serfd.config.settings import Config
@@ -42,31 +43,24 @@ class MembershipListener(Protocol):
         """The member that was just forgotten was removed by `force-leave -prune`."""
 
 
+@dataclass(eq=False, repr=False)
 class Membership:
     """Carries out what `Members` decides about rumours and intents."""
 
-    def __init__(
-        self,
-        context: Context,
-        config: Config,
-        members: Members,
-        outbox: Outbox,
-        *,
-        own_name: str,
-        listener: MembershipListener,
-        prune_wait: float,
-    ) -> None:
-        """`prune_wait`: seconds that a member which seems alive has to refute being pruned."""
-        self._context = context
-        self._config = config
-        self._members = members
-        self._outbox = outbox
-        self._own_name = own_name
-        self._listener = listener
-        self._prune_wait = prune_wait
-        self._coalescer = MemberCoalescer(config.coalesce_period, config.quiescent_period)
+    context: Context
+    config: Config
+    members: Members
+    outbox: Outbox
+    _: KW_ONLY
+    own_name: str
+    listener: MembershipListener
+    prune_wait: float
+    """Seconds that a member which seems alive has to refute being pruned."""
+
+    def __post_init__(self) -> None:
+        self._coalescer = MemberCoalescer(self.config.coalesce_period, self.config.quiescent_period)
         self.clock = LamportClock()
-        context.sizes.add("remembered intents", members.early_intents, INTENTS_MAX)
+        self.context.sizes.add("remembered intents", self.members.early_intents, INTENTS_MAX)
 
     @property
     def is_coalescing(self) -> bool:
@@ -77,14 +71,14 @@ class Membership:
 
     def joined(self, peers: Sequence[Peer], *, is_news: bool) -> None:
         """Members are alive; without `is_news`, since before this node met the cluster."""
-        members = self._members
-        now = self._context.time.now
-        self._context.metrics.count("serf.member.join", len(peers))
+        members = self.members
+        now = self.context.time.now
+        self.context.metrics.count("serf.member.join", len(peers))
         records: list[MemberRecord] = []
         for peer in peers:
             failed = members.failed.get(peer.name)
             if failed is not None and now - failed.left_at < FLAP_TIME:
-                self._context.metrics.count("serf.member.flap")
+                self.context.metrics.count("serf.member.flap")
             record = members.joined(peer, is_news=is_news)
             record.joined_at = now
             while (surplus := members.surplus()) is not None:
@@ -96,9 +90,9 @@ class Membership:
 
     def updated(self, record: MemberRecord, before: Member) -> None:
         """A member's tags or address changed; `before` is how it was."""
-        self._members.updated(record.peer.name)
-        self._context.metrics.count("serf.member.update")
-        self._context.log.member("update", "EventMemberUpdate: %s", record.peer.name)
+        self.members.updated(record.peer.name)
+        self.context.metrics.count("serf.member.update")
+        self.context.log.member("update", "EventMemberUpdate: %s", record.peer.name)
         self._emit(MemberEventKind.UPDATE, record, before)
 
     def services_arrived(self, record: MemberRecord, before: Member) -> None:
@@ -107,7 +101,7 @@ class Membership:
 
     def gone(self, peer: Peer) -> None:
         """A member failed or left."""
-        change = self._members.gone(peer, self._context.time.now)
+        change = self.members.gone(peer, self.context.time.now)
         if change is None:
             return
         record, kind = change
@@ -117,34 +111,34 @@ class Membership:
         else:
             what = "EventMemberFailed"
             metric = "serf.member.failed"
-        self._context.metrics.count(metric)
-        self._context.log.member(what, "%s: %s %s", what, peer.name, ip_text(record.peer.addr))
+        self.context.metrics.count(metric)
+        self.context.log.member(what, "%s: %s %s", what, peer.name, ip_text(record.peer.addr))
         self._emit(kind, record)
-        self._listener.member_is_gone(record, kind)
+        self.listener.member_is_gone(record, kind)
 
     # Intents.
 
     def leave_intent(self, intent: LeaveIntent) -> bool:
         """A member announced its leave, or is forced to leave. Return whether this is new."""
         self.clock.observe(intent.ltime)
-        decision = self._members.leave_intent(
+        decision = self.members.leave_intent(
             intent.node,
             intent.ltime,
-            self._context.time.now,
-            own_leave=self._listener.is_leaving_or_left,
+            self.context.time.now,
+            own_leave=self.listener.is_leaving_or_left,
         )
         if decision.refute:
-            self._context.log.debug("Refuting an older leave intent")
+            self.context.log.debug("Refuting an older leave intent")
             self.send_join_intent()
-        record = self._members.get(intent.node)
+        record = self.members.get(intent.node)
         # The search ends for a member that is not listed, which may be known from before a restart,
         # and for a failed one that has now left.
         if decision.spread and (record is None or decision.event is not None):
-            self._listener.member_settled(intent.node)
+            self.listener.member_settled(intent.node)
         if record is not None:
             if decision.event is not None:
                 ip = ip_text(record.peer.addr)
-                self._context.log.member(
+                self.context.log.member(
                     "forced", "EventMemberLeave (forced): %s %s", intent.node, ip
                 )
                 self._emit(decision.event, record)
@@ -155,19 +149,19 @@ class Membership:
     def join_intent(self, intent: JoinIntent) -> bool:
         """A member announced that it joined. Return whether this is new."""
         self.clock.observe(intent.ltime)
-        return self._members.join_intent(intent.node, intent.ltime, self._context.time.now).spread
+        return self.members.join_intent(intent.node, intent.ltime, self.context.time.now).spread
 
     def send_join_intent(self) -> None:
         """Announce that this node has joined, unless it is leaving."""
-        if self._listener.is_leaving_or_left:
+        if self.listener.is_leaving_or_left:
             return
-        intent = JoinIntent(self.clock.time, self._own_name)
+        intent = JoinIntent(self.clock.time, self.own_name)
         self.join_intent(intent)
-        self._outbox.add(OutboxTopic.INTENT, encode(intent))
+        self.outbox.add(OutboxTopic.INTENT, encode(intent))
 
     def refute_leave(self, ltime: int) -> None:
         """Announce this node, unless it has done so since the leave that a peer remembers of it."""
-        record = self._members.get(self._own_name)
+        record = self.members.get(self.own_name)
         if record is not None and record.status_ltime < ltime:
             self.clock.observe(ltime - 1)
             self.send_join_intent()
@@ -177,51 +171,51 @@ class Membership:
         intent = LeaveIntent(self.clock.time, name, prune=prune)
         self.clock.increment()
         self.leave_intent(intent)
-        self._outbox.await_broadcast(handle)
+        self.outbox.await_broadcast(handle)
         if is_sent:
-            self._outbox.add(OutboxTopic.INTENT, encode(intent), handle)
+            self.outbox.add(OutboxTopic.INTENT, encode(intent), handle)
 
     # Forgetting.
 
     def _prune_due(self, name: str, ltime: int) -> None:
         """Forget a member that was to be pruned, unless it is back or has a later intent."""
-        record = self._members.get(name)
+        record = self.members.get(name)
         if record and record.status is not Status.ALIVE and record.status_ltime == ltime:
             self._erase_pruned(record)
 
     def reap(self) -> list[MemberRecord]:
         """Forget members that failed or left long ago, and return them."""
-        reaped = self._members.reap(
-            self._context.time.now,
-            failed_after=self._config.reconnect_timeout,
-            left_after=self._config.tombstone_timeout,
+        reaped = self.members.reap(
+            self.context.time.now,
+            failed_after=self.config.reconnect_timeout,
+            left_after=self.config.tombstone_timeout,
         )
         for record in reaped:
             self._forgotten(record, "EventMemberReap")
         return reaped
 
     def _emit_coalesced(self) -> None:
-        self._context.effects.extend(map(Emit, self._coalescer.flush()))
+        self.context.effects.extend(map(Emit, self._coalescer.flush()))
 
     def _prune(self, record: MemberRecord, ltime: int) -> None:
         """Forget a member; one that still seems alive may refute first (spec/serf 6.4)."""
         # The intent has made a living member LEAVING. One that had failed or left goes at once.
         if record.status is Status.LEAVING:
-            self._context.call_later(self._prune_wait, self._prune_due, record.peer.name, ltime)
+            self.context.call_later(self.prune_wait, self._prune_due, record.peer.name, ltime)
         else:
             self._erase_pruned(record)
 
     def _erase_pruned(self, record: MemberRecord) -> None:
         self._erase(record, "EventMemberReap (forced)")
-        self._listener.member_pruned(record.peer.name)
+        self.listener.member_pruned(record.peer.name)
 
     def _erase(self, record: MemberRecord, what: str) -> None:
-        self._members.erase(record)
+        self.members.erase(record)
         self._forgotten(record, what)
 
     def _forgotten(self, record: MemberRecord, what: str) -> None:
-        self._listener.member_forgotten(record)
-        self._context.log.member(what, "%s: %s", what, record.peer.name)
+        self.listener.member_forgotten(record)
+        self.context.log.member(what, "%s: %s", what, record.peer.name)
         self._emit(MemberEventKind.REAP, record)
 
     def _report_joins(self, records: Sequence[MemberRecord]) -> None:
@@ -232,11 +226,10 @@ class Membership:
         if not records:
             return
         for record in records:
-            self._listener.member_is_back(record)
+            self.listener.member_is_back(record)
         for record in records:
-            name = record.peer.name
-            ip = ip_text(record.peer.addr)
-            self._context.log.member("join", "EventMemberJoin: %s %s", name, ip)
+            peer = record.peer
+            self.context.log.member("join", "EventMemberJoin: %s %s", peer.name, ip_text(peer.addr))
         self._emit_event(
             MemberEvent(MemberEventKind.JOIN, tuple(map(MemberRecord.snapshot, records)))
         )
@@ -247,12 +240,12 @@ class Membership:
     def _emit_event(self, event: MemberEvent) -> None:
         """Emit a change; what happens to many members in one moment becomes one event."""
         kind = event.kind
-        if self._coalescer.take(event, self._context.time.now):
+        if self._coalescer.take(event, self.context.time.now):
             due = self._coalescer.window.due
             assert due is not None
-            self._context.timers.call_at(due, self._emit_coalesced)
+            self.context.timers.call_at(due, self._emit_coalesced)
             return
-        effects = self._context.effects
+        effects = self.context.effects
         last = effects[-1] if effects else None
         if type(last) is Emit and type(last.event) is MemberEvent and last.event.kind is kind:
             effects[-1] = Emit(last.event.with_more(event))

@@ -13,6 +13,7 @@ metadata. An unattended member is missing even if it has left.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass
 from math import inf
 from typing import Any, NamedTuple
 
@@ -86,30 +87,23 @@ class _Leave(NamedTuple):
     """Whether this node has seen an operator prune the member since."""
 
 
+@dataclass(eq=False, repr=False)
 class MissingMembers:
     """Follows the membership, and merges what other nodes and the node's own file remember."""
 
-    def __init__(
-        self,
-        context: Context,
-        members: Members,
-        clock: LamportClock,
-        *,
-        own_name: str,
-        timeout: float,
-        contact: Contact,
-        lacks_services: Callable[[str], bool],
-    ) -> None:
-        """Missing members and leaves are forgotten after `timeout` seconds."""
-        self._time = context.time
-        self._members = members
-        self._clock = clock
-        self._own_name = own_name
-        self.timeout = timeout
-        """Seconds after which a missing member, or a leave, is forgotten."""
-        self._contact = contact
-        self._lacks_services = lacks_services
-        mapping = context.sizes.mapping
+    context: Context
+    members: Members
+    clock: LamportClock
+    _: KW_ONLY
+    own_name: str
+    timeout: float
+    """Seconds after which a missing member, or a leave, is forgotten."""
+    contact: Contact
+    lacks_services: Callable[[str], bool]
+
+    def __post_init__(self) -> None:
+        self._time = self.context.time
+        mapping = self.context.sizes.mapping
         self.by_name: BoundedMap[str, Missing] = mapping("missing members", MISSING_MAX)
         self._leaves: BoundedMap[str, _Leave] = mapping("remembered leaves", LEAVES_MAX)
         self._given_up_ltimes: BoundedMap[str, int] = mapping("members given up", MISSING_MAX)
@@ -144,7 +138,7 @@ class MissingMembers:
     @property
     def own_leave_ltime(self) -> int:
         """The Lamport time of this node's last leave, as peers remember it; 0 without one."""
-        leave = self._leaves.get(self._own_name)
+        leave = self._leaves.get(self.own_name)
         return 0 if leave is None else leave.ltime
 
     def leave_ages(self) -> dict[str, float]:
@@ -165,14 +159,14 @@ class MissingMembers:
         self._given_up_ltimes.pop(name, None)
         if (missing := self.by_name.pop(name, None)) is not None:
             self.version += 1
-            if self._lacks_services(name):
+            if self.lacks_services(name):
                 self._earlier_services[name] = missing.member.services
 
     def member_is_gone(self, record: MemberRecord) -> None:
         """A member has failed or left. One that leaves for a shutdown is expected back."""
         peer = record.peer
         ltime = self._next_ltime_of(record)
-        if peer.name == self._own_name:
+        if peer.name == self.own_name:
             return
         member = replace(self._last_seen(record), status=Status.FAILED)
         self._earlier_services.pop(peer.name, None)
@@ -197,7 +191,7 @@ class MissingMembers:
 
     def leave_intent(self, name: str, ltime: int, *, prune: bool = False) -> None:
         """An intent says that a member leaves; for a missing member, that is a `force-leave`."""
-        record = self._members.failed.get(name)
+        record = self.members.failed.get(name)
         # An earlier intent is from a previous life. No honest clock gets beyond `LEAP_MAX`.
         if name in self.by_name and self.by_name[name].ltime <= ltime <= LEAP_MAX:
             self._note_leave(name, ltime, self._time.now)
@@ -205,16 +199,16 @@ class MissingMembers:
             # Serf's list will now show the member as left, which counts as a peer's list does.
             self.left_elsewhere(name, ltime)
         # After a restart, Serf's list lacks the member, and so will not report the prune.
-        if prune and self._members.get(name) is None and name not in self.by_name:
+        if prune and self.members.get(name) is None and name not in self.by_name:
             self.member_pruned(name)
 
     def force_leave(self, name: str, *, prune: bool = False) -> None:
         """End a member's absence here, and advance the clock so that the intent does elsewhere."""
         if (missing := self.by_name.get(name)) is not None:
             # `observe(t - 1)` brings the clock to at least t, the time that ends the absence.
-            self._clock.observe(min(missing.ltime, LEAP_MAX) - 1)
-            self.leave_intent(name, min(self._clock.time, LEAP_MAX))
-        if prune and self._members.get(name) is None:
+            self.clock.observe(min(missing.ltime, LEAP_MAX) - 1)
+            self.leave_intent(name, min(self.clock.time, LEAP_MAX))
+        if prune and self.members.get(name) is None:
             self.member_pruned(name)
 
     def left_elsewhere(self, name: str, ltime: int) -> None:
@@ -259,7 +253,7 @@ class MissingMembers:
         for name in [name for name, leave in self._leaves.items() if leave.at < oldest]:
             del self._leaves[name]
             self.version += 1
-        for name in [name for name in self._earlier_services if not self._lacks_services(name)]:
+        for name in [name for name in self._earlier_services if not self.lacks_services(name)]:
             del self._earlier_services[name]
 
     # State exchanges.
@@ -282,7 +276,7 @@ class MissingMembers:
     def merge(self, encoded: bytes) -> Iterator[None]:
         """Merge what a peer's `encoded` has returned, step by step. Raises WireError."""
         missing, left = decode_missing(encoded)
-        latest = self._clock.time + LEAD_MAX  # the peer's clock has been observed already
+        latest = self.clock.time + LEAD_MAX  # the peer's clock has been observed already
         # The peer sends the latest rows first, but they are kept oldest first.
         yield from self._merge_rows(
             [row for row in reversed(missing) if row.ltime <= latest],
@@ -295,9 +289,8 @@ class MissingMembers:
         """Return what is to be stored at the monotonic time `now`."""
         alive = [
             Missing(self._last_seen(record), record.peer.meta, self._next_ltime_of(record), now)
-            for record in (self._members if with_present else ())
-            if record.status in (Status.ALIVE, Status.LEAVING)
-            and record.peer.name != self._own_name
+            for record in (self.members if with_present else ())
+            if record.status in (Status.ALIVE, Status.LEAVING) and record.peer.name != self.own_name
         ]
         # A member that is leaving is expected back only if it is unattended.
         alive = [
@@ -335,7 +328,7 @@ class MissingMembers:
         left = [replace(row, age=row.age + elapsed) for row in memory.left]
         # Without a snapshot the clock begins anew, and peers would refuse these rows.
         latest = max([row.ltime for row in missing] + [row.ltime for row in left], default=0)
-        self._clock.observe(min(latest, LEAP_MAX) - 1)
+        self.clock.observe(min(latest, LEAP_MAX) - 1)
         for _ in self._merge_rows(missing, left):
             pass
 
@@ -368,12 +361,12 @@ class MissingMembers:
 
     def _is_news(self, name: str, row: MemberRow) -> bool:
         """Whether a row tells of an absence that has not ended, and beats what is known here."""
-        record = self._members.get(name)
+        record = self.members.get(name)
         leave = self._leaves.get(name)
         is_present = record is not None and record.status in (Status.ALIVE, Status.LEAVING)
         # Absences up to this Lamport time are over: the member has left, or the timeout has passed.
         ended = max(leave.ltime if leave else 0, self._given_up_ltimes.get(name, 0))
-        if is_present or name == self._own_name or row.ltime <= ended:
+        if is_present or name == self.own_name or row.ltime <= ended:
             return False
         if (held := self.by_name.get(name)) is None:
             return True
@@ -399,7 +392,7 @@ class MissingMembers:
         # this node saw. If it has only heard of the absence, it may have missed a later join, so
         # the Lamport times must be equal too.
         joined_at = held.joined_at
-        record = self._members.get(held.member.name)
+        record = self.members.get(held.member.name)
         if record is not None and row.ltime == held.ltime:
             joined_at = record.joined_at
         if held.member.unattended and is_same and joined_at < at < held.at:
@@ -444,7 +437,7 @@ class MissingMembers:
         Otherwise a host that fails again at once would end the alerts about its services.
         """
         member = record.snapshot()
-        if member.services or not self._lacks_services(member.name):
+        if member.services or not self.lacks_services(member.name):
             return member
         return replace(member, services=self._earlier_services.get(member.name, ()))
 
@@ -453,8 +446,8 @@ class MissingMembers:
         # After a restart, those who were present are presumed missing; that counts once this node
         # has another's state.
         if missing.is_presumed:
-            return self._contact.standing.has_met
-        return missing.member.name not in self._contact.doubtful
+            return self.contact.standing.has_met
+        return missing.member.name not in self.contact.doubtful
 
     def _names_that_keep_labels(self) -> set[str]:
         names = set()

@@ -1,7 +1,9 @@
 """Conflicts over names: two nodes claim the same name, and the cluster votes (spec/serf 12.2)."""
 
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from enum import Enum, auto
+from math import inf
 
 from serfd.base.bounded import BoundedMap
 from serfd.base.errors import CommandError, WireError
@@ -49,6 +51,7 @@ class NameVerdict(Enum):
     """The majority considers another node the holder."""
 
 
+@dataclass(eq=False, repr=False)
 class ConflictVote:
     """Counts the members that consider this node the holder of its name.
 
@@ -61,18 +64,13 @@ class ConflictVote:
 
     has_enough = False
 
-    def __init__(
-        self,
-        context: Context,
-        local: Peer,
-        members: Members,
-        *,
-        report: Callable[[NameVerdict], None],
-    ) -> None:
-        self._context = context
-        self._local = local
-        self._members = members
-        self._report = report
+    context: Context
+    local: Peer
+    members: Members
+    _: KW_ONLY
+    report: Callable[[NameVerdict], None]
+
+    def __post_init__(self) -> None:
         self._votes_by_host: dict[str, list[bool]] = {}
         """True is a vote for this node."""
 
@@ -82,15 +80,15 @@ class ConflictVote:
         try:
             response = decode(answer.payload, [CONFLICT_RESPONSE])
         except WireError as error:
-            self._context.log.error_limited(
+            self.context.log.error_limited(
                 "vote", "Failed to decode conflict query response of %s: %s", sender, error
             )
             return
         assert isinstance(response, ConflictResponse)
-        voter = self._members.get(answer.sender)
+        voter = self.members.get(answer.sender)
         if voter is None:
             return
-        local = self._local.address
+        local = self.local.address
         holder = _address(response.member)
         host = voter.peer.address.host
         # A voter on the rival's host does not count for the rival. Any other answer that names
@@ -100,7 +98,7 @@ class ConflictVote:
         self._votes_by_host.setdefault(host, []).append(holder == local)
 
     def over(self, done: QueryDone) -> None:
-        log = self._context.log
+        log = self.context.log
         # A host is in favour if at least half of its members are.
         in_favour = sum(2 * sum(votes) >= len(votes) for votes in self._votes_by_host.values())
         votes = (in_favour, len(self._votes_by_host))
@@ -113,31 +111,25 @@ class ConflictVote:
             log.error("tie in name conflict resolution, keeping the name [%d / %d]", *votes)
         else:
             log.warning("minority in name conflict resolution, quitting [%d / %d]", *votes)
-            self._report(NameVerdict.QUIT)
+            self.report(NameVerdict.QUIT)
             return
-        self._report(NameVerdict.KEEP)
+        self.report(NameVerdict.KEEP)
 
 
+@dataclass(eq=False, repr=False)
 class NameConflicts:
     """Logs conflicts over names, and lets the cluster vote about this node's name."""
 
-    def __init__(
-        self,
-        context: Context,
-        local: Peer,
-        members: Members,
-        sender: QuerySender,
-        receiver: QueryReceiver,
-        *,
-        is_voting_enabled: bool,
-    ) -> None:
-        self._context = context
-        self._local = local
-        self._members = members
-        self._sender = sender
-        self._receiver = receiver
-        self._is_voting_enabled = is_voting_enabled
-        self._logged_at: BoundedMap[str, float] = context.sizes.mapping(
+    context: Context
+    local: Peer
+    members: Members
+    sender: QuerySender
+    receiver: QueryReceiver
+    _: KW_ONLY
+    is_voting_enabled: bool
+
+    def __post_init__(self) -> None:
+        self._logged_at: BoundedMap[str, float] = self.context.sizes.mapping(
             "logged name conflicts", LOGGED_MAX
         )
         self.is_voting = False
@@ -145,20 +137,19 @@ class NameConflicts:
 
     def seen(self, held: Peer, rumour: Alive) -> None:
         """Two addresses claim one name: log it, at most once in `LOG_INTERVAL`."""
-        now = self._context.time.now
-        logged_at = self._logged_at
-        if now - logged_at.get(held.name, float("-inf")) < LOG_INTERVAL:
+        now = self.context.time.now
+        if now - self._logged_at.get(held.name, -inf) < LOG_INTERVAL:
             return
-        logged_at.renew(held.name, now)
+        self._logged_at.renew(held.name, now)
         claimant = Member(rumour.node, rumour.addr, rumour.port, {}, Status.NONE, rumour.vsn)
-        if held is self._local:
-            self._context.log.error_limited(
+        if held is self.local:
+            self.context.log.error_limited(
                 "own name",
                 "Node name conflicts with another node at %s. Names must be unique!",
                 claimant.address,
             )
         else:
-            self._context.log.warn_limited(
+            self.context.log.warn_limited(
                 "name",
                 "Name conflict for %s: both %s and %s are claiming it",
                 shown(held.name),
@@ -168,16 +159,16 @@ class NameConflicts:
 
     def contested(self) -> None:
         """Another node answers to this node's name: let the cluster decide."""
-        if not self._is_voting_enabled or self.is_voting:
+        if not self.is_voting_enabled or self.is_voting:
             return
-        name = self._local.name.encode("utf-8", "surrogateescape")
-        vote = ConflictVote(self._context, self._local, self._members, report=self._vote_over)
+        name = self.local.name.encode("utf-8", "surrogateescape")
+        vote = ConflictVote(self.context, self.local, self.members, report=self._vote_over)
         try:
             params = QueryParams(wait_all=True, own_address_only=True)
-            self._sender.ask(QUERY, name, params, vote)
+            self.sender.ask(QUERY, name, params, vote)
             self.is_voting = True
         except CommandError as error:
-            self._context.log.error_limited(
+            self.context.log.error_limited(
                 "vote", "cannot hold a vote over this node's name: %s", error
             )
 
@@ -185,19 +176,19 @@ class NameConflicts:
         """Answer another node's query about a name, unless it is this node's own."""
         name = heard.message.payload.decode("utf-8", "surrogateescape")
         # The two claimants have no vote.
-        if name == self._local.name:
+        if name == self.local.name:
             return
         try:
-            self._receiver.answer(heard, encode(whois(self._members.get(name))))
+            self.receiver.answer(heard, encode(whois(self.members.get(name))))
         except CommandError as error:
-            self._context.log.error_limited(
+            self.context.log.error_limited(
                 "answer", "failed to respond to conflict query: %s", error
             )
 
     def _vote_over(self, verdict: NameVerdict) -> None:
         # After QUIT, `is_voting` stays set: a joining node must not become trusted as it stops.
         if verdict is NameVerdict.QUIT:
-            self._context.effects.append(Stop("another node bears this node's name"))
+            self.context.effects.append(Stop("another node bears this node's name"))
         else:
             self.is_voting = False
 

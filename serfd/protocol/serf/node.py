@@ -15,8 +15,7 @@ from serfd.base.metrics import Metrics
 from serfd.config.settings import Config
 from serfd.events import Query, QueryDone, Status
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Address, Command, Effect, Finish, NonceSource, Notify, StreamId
-from serfd.protocol.extensions.memberlist import FullMemberlist
+from serfd.protocol.effects import Address, Command, Effect, NonceSource, Notify, StreamId
 from serfd.protocol.serf.joins import Joined
 from serfd.protocol.serf.keys import KeyResult
 from serfd.protocol.serf.leaving import Stage
@@ -59,7 +58,7 @@ class Node(NodeView):
         if (fault := name_fault(name)) is not None:
             raise CommandError(f"This node cannot be announced: {fault}")
         self.metrics = Metrics() if metrics is None else metrics
-        context = Context(
+        self._context = context = Context(
             time=Time(now, epoch),
             rng=rng,
             nonce=nonce,
@@ -80,12 +79,12 @@ class Node(NodeView):
             remembered=remembered,
             log_suffix=log_suffix,
         )
-        self._memberlist = layer.memberlist
+        self.memberlist = layer.memberlist
         self._members = layer.members
         self._notify_changed: Callable[[], None] | None = None
         self._notify_missing: Callable[[], None] | None = None
         self._notified_missing_version = 0
-        self._timers.call_at(now + REAP_INTERVAL, self._reap)
+        context.call_later(REAP_INTERVAL, self._reap)
 
     # Inputs. `now` is monotonic seconds.
 
@@ -96,38 +95,38 @@ class Node(NodeView):
     def packet_received(self, now: float, data: bytes, source: Address) -> None:
         """A datagram arrived. Whatever a peer sends, this does not raise."""
         self._time.now = now
-        self._memberlist.packet_received(data, source)
+        self.memberlist.packet_received(data, source)
 
     def packet_unsent(self, now: float, to: Address) -> None:
         """The operating system refused to send a datagram to this address."""
         self._time.now = now
-        self._memberlist.packet_unsent(to)
+        self.memberlist.prober.unsent(to)
 
     def stream_opened(self, now: float, peer: Address) -> StreamId:
         """A peer connected. Return the number that identifies the stream from now on."""
         self._time.now = now
-        return self._memberlist.stream_opened(peer)
+        return self.memberlist.stream_opened(peer)
 
     def stream_received(self, now: float, stream: StreamId, data: bytes) -> None:
         self._time.now = now
-        self._memberlist.stream_received(stream, data)
+        self.memberlist.exchanges.received(stream, data)
 
     def stream_closed(self, now: float, stream: StreamId, error: str | None) -> None:
         """A stream ended or could not be opened; `error` says why."""
         self._time.now = now
-        self._memberlist.stream_closed(stream, error)
+        self.memberlist.exchanges.closed(stream, error)
 
     def stopping(self, now: float) -> None:
         """The process is about to end on purpose."""
         self._time.now = now
-        self._memberlist.heartbeats.stop()
+        self.memberlist.heartbeats.stop()
         # The messages of leases that were held back to share a packet are sent now.
-        self._memberlist.votes.send_bundles()
+        self.memberlist.votes.send_bundles()
 
     def wake(self, now: float) -> None:
         """Time passed."""
         self._time.now = now
-        self._memberlist.wake()
+        self.memberlist.wake()
         self._timers.call_due(now)
 
     # Commands of the node's owner. Each returns a handle; `Finish` brings the result.
@@ -141,7 +140,7 @@ class Node(NodeView):
             method()
         except CommandError as error:
             result = error
-        self._effects.append(Finish(command, result))
+        self._context.finish(command, result)
         return command
 
     def join(
@@ -156,22 +155,25 @@ class Node(NodeView):
         self._time.now = now
         command: Command[None] = Command("move")
         if self.stage is Stage.ALIVE:
-            self._memberlist.move(addr)
-        self._effects.append(Finish(command, None))
+            self.memberlist.move(addr)
+        self._context.finish(command, None)
         return command
 
     def leave(self, now: float) -> Command[None]:
         """Leave the cluster, and give other members time to pass that on (spec/serf 6.3)."""
+        layer = self.layer
         self._time.now = now
         command: Command[None] = Command("leave")
         if self.stage is Stage.ALIVE:
-            self.layer.search.stop()
-            self._timers.cancel_call(self.layer.rejoin_next)
-            if self.layer.snapshot is not None:
-                self.layer.snapshot.left()
-            self.layer.leaving.start(command)
+            layer.search.stop()
+            self._timers.cancel_call(layer.rejoin_next)
+            if layer.snapshot is not None:
+                layer.snapshot.left()
+            layer.leaving.start(command)
+        elif self.stage is Stage.LEAVING:
+            self._context.finish(command, CommandError("Leave already in progress"))
         else:
-            self._effects.append(Finish(command, self.layer.leaving.refusal()))
+            self._context.finish(command, None)
         return command
 
     def force_leave(self, now: float, name: str, *, prune: bool = False) -> Command[None]:
@@ -179,7 +181,7 @@ class Node(NodeView):
         self._time.now = now
         command: Command[None] = Command(f"force-leave {name}")
         self.layer.finish_after_broadcast(command, error="timed out broadcasting node removal")
-        has_others = self._memberlist.table.anyone_else
+        has_others = self.memberlist.table.anyone_else
         self.layer.missing.force_leave(name, prune=prune)
         self.layer.membership.send_leave_intent(
             name, prune=prune, handle=command, is_sent=has_others
@@ -195,10 +197,10 @@ class Node(NodeView):
         try:
             self.layer.tags.replace(self.tags_after(tags, delete=delete))
         except CommandError as error:
-            self._effects.append(Finish(command, error))
+            self._context.finish(command, error)
             return command
         self.layer.finish_after_broadcast(command, error="timeout waiting for update broadcast")
-        self._memberlist.update_meta(command)
+        self.memberlist.update_meta(command)
         return command
 
     def user_event(
@@ -228,7 +230,7 @@ class Node(NodeView):
             check_name(name, payload)
             self.layer.query_sender.ask(name, payload, params, UserAsker(self._effects, command))
         except CommandError as error:
-            self._effects.append(Finish(command, error))
+            self._context.finish(command, error)
         return command
 
     def forget(self, now: float, command: Command[Any]) -> bool:
@@ -249,7 +251,7 @@ class Node(NodeView):
         except CommandError as error:
             # Serf's wording, a misnomer that its clients know (spec/serf 11.5).
             result = type(error)(f"failed to respond to key query: {error}")
-        self._effects.append(Finish(command, result))
+        self._context.finish(command, result)
         return command
 
     def change_keys(self, now: float, query: str, key: str = "") -> Command[KeyResult]:
@@ -269,21 +271,22 @@ class Node(NodeView):
 
     def take_effects(self) -> list[Effect]:
         """Return the effects to carry out now, in order."""
+        layer = self.layer
         effects = self._effects.copy()
         self._effects.clear()
-        has_other_trust = self.layer.trust_rule.take_change()
+        has_other_trust = layer.trust_rule.take_change()
         if (has_other_trust or self._members.changed) and self._notify_changed is not None:
             effects.append(Notify(self._notify_changed))
-        if has_other_trust or self.layer.missing.version != self._notified_missing_version:
-            self._notified_missing_version = self.layer.missing.version
+        if has_other_trust or layer.missing.version != self._notified_missing_version:
+            self._notified_missing_version = layer.missing.version
             if self._notify_missing is not None:
                 effects.append(Notify(self._notify_missing))
-        if self.layer.snapshot is not None:
-            write = self.layer.snapshot.note(
-                member=self.layer.membership.clock.time,
-                event=self.layer.event_receiver.emitted_before,
-                query=self.layer.query_receiver.clock.time,
-                incarnation=self._memberlist.local.incarnation,
+        if layer.snapshot is not None:
+            write = layer.snapshot.note(
+                member=layer.membership.clock.time,
+                event=layer.event_receiver.emitted_before,
+                query=layer.query_receiver.clock.time,
+                incarnation=self.memberlist.local.incarnation,
             )
             # The write comes first, so that an event is not emitted again after a restart.
             if write is not None:
@@ -292,7 +295,7 @@ class Node(NodeView):
 
     def next_wakeup(self) -> float | None:
         """When `wake` must be called next; monotonic seconds, None for never."""
-        gossip = self._memberlist.next_wakeup()
+        gossip = self.memberlist.next_wakeup()
         own = self._timers.earliest
         if gossip is None or own is None:
             return own if gossip is None else gossip
@@ -329,26 +332,22 @@ class Node(NodeView):
         return len(self._members)
 
     @property
-    def memberlist(self) -> FullMemberlist:
-        return self._memberlist
-
-    @property
     def is_coalescing(self) -> bool:
         """Whether events are held back in order to coalesce them."""
         return self.layer.membership.is_coalescing or self.layer.event_receiver.is_coalescing
 
     def sizes(self) -> dict[str, tuple[int, int]]:
         """How many of each thing this node holds, and how many it may hold."""
-        return self._memberlist.sizes()
+        return self.memberlist.sizes()
 
     def stats(self) -> dict[str, str]:
         """Return figures under Serf's names, and some more (spec/serf 17)."""
-        return self.layer.figures.stats(self.trust, is_isolated=self.layer.trust_rule.is_isolated)
+        return self.layer.stats.report(self.trust, is_isolated=self.layer.trust_rule.is_isolated)
 
     def _reap(self) -> None:
         """Forget members that are gone for long; look for those that failed."""
-        self._timers.call_at(self._time.now + REAP_INTERVAL, self._reap)
-        self.layer.figures.measure()
+        self._context.call_later(REAP_INTERVAL, self._reap)
+        self.layer.stats.measure()
         self._members.expire_leave_intents(self._time.now)
         self.layer.missing.reap()
         # A failed member may only be cut off, so the search for it goes on after it is forgotten.

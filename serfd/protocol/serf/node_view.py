@@ -89,4 +89,4 @@ class NodeView:
     def coordinate(self, name: str = "") -> Coordinate | None:
         """Return the network coordinate of a member or of this node, or None if it is unknown."""
         round_trips = self._layer.round_trips
-        return None if round_trips is None else round_trips.coordinate(name or self.name)
+        return None if round_trips is None else round_trips.coordinates.get(name or self.name)

@@ -4,6 +4,8 @@ That happens when keys are changed on one side of a partition and the old one is
 sides cannot merge until they have a key in common again.
 """
 
+from dataclasses import dataclass
+
 from serfd.base.limits import Bucket
 from serfd.protocol.context import Context
 from serfd.protocol.effects import Address
@@ -16,13 +18,15 @@ RECENT = 90.0
 """Seconds for which such a stream counts as a current problem."""
 
 
+@dataclass(eq=False, repr=False)
 class OtherKeys:
     """Counts and logs the streams with members that no key of this node decrypted."""
 
-    def __init__(self, context: Context, own_name: str, members: Members) -> None:
-        self._context = context
-        self._own_name = own_name
-        self._members = members
+    context: Context
+    own_name: str
+    members: Members
+
+    def __post_init__(self) -> None:
         self._looks = Bucket(LOOKS_PER_SECOND, LOOKS_PER_SECOND)
         self.streams = 0
         """How many such streams there were since the start."""
@@ -32,19 +36,19 @@ class OtherKeys:
     def recent(self) -> str:
         """The member of the last such stream, unless that was long ago."""
         at, name = self._last
-        return name if self._context.time.now - at < RECENT else ""
+        return name if self.context.time.now - at < RECENT else ""
 
     def stream_undecryptable(self, at: Address) -> None:
         """No key decrypted a stream. `at`: the peer; if it connected, its port may be any."""
-        if not self._looks.take(self._context.time.now):
+        if not self._looks.take(self.context.time.now):
             return
-        others = (record.peer for record in self._members if record.peer.name != self._own_name)
+        others = (record.peer for record in self.members if record.peer.name != self.own_name)
         there = [peer for peer in others if peer.address.host == at.host]
         if there:
             self.streams += 1
             name = next((peer.name for peer in there if peer.address == at), there[0].name)
-            self._last = self._context.time.now, name
-            self._context.log.warn_limited(
+            self._last = self.context.time.now, name
+            self.context.log.warn_limited(
                 "other keys",
                 "%s at %s and this node have no key in common: see docs/operate/encryption.md",
                 name,

@@ -93,9 +93,9 @@ class OwnTags:
 
     def check_announcement(self, value: str) -> None:
         """Raise CommandError if the tag `svc~`, which announces services, cannot hold `value`."""
-        if not encode_tags({SERVICES_TAG: value}, protocol=self._protocol):
-            raise CommandError(f"services need tags, which protocol {self._protocol} lacks")
         announcement = {SERVICES_TAG: value}
+        if not encode_tags(announcement, protocol=self._protocol):
+            raise CommandError(f"services need tags, which protocol {self._protocol} lacks")
         room = self._room_beside(self._displaced_to_fit(self.tags, announcement) | announcement)
         if room < 0:
             raise CommandError(

@@ -6,6 +6,7 @@ or are missing, the recent user events, and digests of the handled events and qu
 
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 from operator import itemgetter
 from typing import TypeVar
 
@@ -34,54 +35,40 @@ from serfd.protocol.wire.serf_messages import JoinIntent, LeaveIntent, encode
 T = TypeVar("T")
 
 
+@dataclass(eq=False, repr=False)
 class PushPullMerger:
     """Encodes Serf's part of a state exchange, and merges a peer's step by step."""
 
-    def __init__(
-        self,
-        context: Context,
-        members: Members,
-        membership: Membership,
-        events: EventReceiver,
-        queries: QueryReceiver,
-        keyring_queries: KeyringQueries,
-        joins: Joins,
-        *,
-        missing: MissingMembers,
-        drop: Callable[[str, Address, WireError], None],
-        settled: Callable[[str], None],
-    ) -> None:
-        """`drop(what, source, error)` counts and logs an invalid part of a state.
-
-        `settled(name)` is called if a peer says that a member which this node does not list has
-        left, so that this node stops looking for it.
-        """
-        self._context = context
-        self._members = members
-        self._membership = membership
-        self._events = events
-        self._queries = queries
-        self._keyring_queries = keyring_queries
-        self._joins = joins
-        self._missing = missing
-        self._drop = drop
-        self._settled = settled
+    context: Context
+    members: Members
+    membership: Membership
+    events: EventReceiver
+    queries: QueryReceiver
+    keyring_queries: KeyringQueries
+    joins: Joins
+    _: KW_ONLY
+    missing: MissingMembers
+    drop: Callable[[str, Address, WireError], None]
+    """Counts and logs an invalid part of a state."""
+    settled: Callable[[str], None]
+    """Is called if a peer says that a member which this node does not list has left, so that this
+    node stops looking for it."""
 
     def local_state(self) -> bytes:
         """Return this node's state, encoded."""
-        handled = self._events.handled.encoded(self._joins.reports_handled_before)
+        handled = self.events.handled.encoded(self.joins.reports_handled_before)
         return encode(
             PushPullState(
-                self._membership.clock.time,
-                {record.peer.name: record.status_ltime for record in self._members},
-                list(self._members.left),
-                self._events.clock.time,
-                self._events.recent(),
-                self._queries.clock.time,
+                self.membership.clock.time,
+                {record.peer.name: record.status_ltime for record in self.members},
+                list(self.members.left),
+                self.events.clock.time,
+                self.events.recent(),
+                self.queries.clock.time,
                 # A clock starts at 1, so at that time there is no message to have a digest of.
-                handled if self._events.clock.time > 1 else b"",
-                self._queries.handled.encoded() if self._queries.clock.time > 1 else b"",
-                self._missing.encoded(),
+                handled if self.events.clock.time > 1 else b"",
+                self.queries.handled.encoded() if self.queries.clock.time > 1 else b"",
+                self.missing.encoded(),
             )
         )
 
@@ -96,7 +83,7 @@ class PushPullMerger:
         try:
             remote = yield from decode_state_in_steps(state)
         except WireError as error:
-            self._context.log.error_limited(
+            self.context.log.error_limited(
                 "state", "Failed to decode remote state of %s: %s", source, error
             )
             return Listing({})
@@ -106,7 +93,7 @@ class PushPullMerger:
         yield from self._merge_missing(remote, source)
         # n1 is pruned while it is cut off. The others keep that intent for minutes, and would list
         # n1 as leaving when it is back.
-        self._membership.refute_leave(self._missing.own_leave_ltime)
+        self.membership.refute_leave(self.missing.own_leave_ltime)
         yield from self._merge_events(remote, self._end_of_past(remote, join=join), source)
         return Listing(remote.status_ltimes, left)
 
@@ -114,21 +101,21 @@ class PushPullMerger:
         self, remote: PushPullState, source: Address, *, join: bool, asked: bool
     ) -> None:
         for clock, time in (
-            (self._membership.clock, remote.ltime),
-            (self._events.clock, remote.event_ltime),
-            (self._queries.clock, remote.query_ltime),
+            (self.membership.clock, remote.ltime),
+            (self.events.clock, remote.event_ltime),
+            (self.queries.clock, remote.query_ltime),
         ):
             # A state has the time of the peer's next message, and `observe` goes one further than
             # it is told. 0 means that the state has no such clock.
             if time > 0:
                 self._merge_or_drop(clock.observe, time - 1, source)
-        asked = asked and len(self._members) > 1  # A node may join itself.
-        self._keyring_queries.clock_learned(remote.query_ltime, asked=asked, join=join)
+        asked = asked and len(self.members) > 1  # A node may join itself.
+        self.keyring_queries.clock_learned(remote.query_ltime, asked=asked, join=join)
         # A node that has just joined adopts the digests of the queries that the peer has handled,
         # so that it ignores those. A state that nobody asked for may be a replay. It counts only
         # while this node has no other way to tell old queries from new ones.
-        if asked or self._joins.cannot_tell_past_yet:
-            self._queries.clock_learned(remote.query_ltime, remote.handled_queries, asked=asked)
+        if asked or self.joins.cannot_tell_past_yet:
+            self.queries.clock_learned(remote.query_ltime, remote.handled_queries, asked=asked)
 
     def _merge_leaves(
         self, remote: PushPullState, source: Address
@@ -140,7 +127,7 @@ class PushPullMerger:
         left = set(remote.left_members)
         failed_since: set[str] = set()
         with suppress(WireError):  # `_merge_missing` reports it
-            failed_since = self._missing.failed_since_reboot(left, remote.missing)
+            failed_since = self.missing.failed_since_reboot(left, remote.missing)
         for count, name in enumerate(remote.left_members, 1):
             if not count % STEP_MEMBERS:
                 yield
@@ -151,15 +138,15 @@ class PushPullMerger:
             # Only a member that is failed here is made to leave. One that is alive here may have
             # come back since; if this node believed the peer, nothing would ever correct that. The
             # gossip layer pings such a member instead, if it stays in `left`.
-            record = self._members.get(name)
+            record = self.members.get(name)
             ltime = remote.status_ltimes.get(name, 0)
-            self._missing.left_elsewhere(name, ltime)
+            self.missing.left_elsewhere(name, ltime)
             if record is None:
-                self._settled(name)
+                self.settled(name)
             elif record.status is Status.FAILED:
                 # As in Serf, the leave counts as one later than the peer's status time.
                 self._merge_or_drop(
-                    self._membership.leave_intent, LeaveIntent(ltime + 1, name, prune=False), source
+                    self.membership.leave_intent, LeaveIntent(ltime + 1, name, prune=False), source
                 )
             elif record.status is Status.ALIVE and record.status_ltime >= ltime:
                 # n1 leaves, n2 is cut off, and n1 returns and crashes. What n2 says when it is back
@@ -175,25 +162,25 @@ class PushPullMerger:
         for count, (name, ltime) in enumerate(remote.status_ltimes.items(), 1):
             if not count % STEP_MEMBERS:
                 yield
-            record = self._members.get(name)
+            record = self.members.get(name)
             # Every other status time counts as a join intent, as in Serf. That revives no failed
             # member; it ends the status leaving, and outdates older leave intents.
             if name not in left and (record is None or record.status_ltime < ltime):
-                self._merge_or_drop(self._membership.join_intent, JoinIntent(ltime, name), source)
+                self._merge_or_drop(self.membership.join_intent, JoinIntent(ltime, name), source)
 
     def _merge_missing(self, remote: PushPullState, source: Address) -> Iterator[None]:
         if remote.missing:
             try:
-                yield from self._missing.merge(remote.missing)
+                yield from self.missing.merge(remote.missing)
             except WireError as error:
-                self._drop("part of a state", source, error)
+                self.drop("part of a state", source, error)
 
     def _end_of_past(self, remote: PushPullState, *, join: bool) -> int:
         """If this node has just joined, note where its events begin.
 
         Return the Lamport time before which the peer's events are not delivered.
         """
-        joins = self._joins
+        joins = self.joins
         # Ask these first, because `ignores_past_events` notes the present answer.
         is_further_answer = joins.has_met or joins.has_just_joined
         was_in_cluster = joins.has_met and not joins.has_just_joined
@@ -204,14 +191,14 @@ class PushPullMerger:
             joins.answered_again(remote.status_ltimes)
         names_former_peer = joins.meets_former_peers(remote.status_ltimes)
         if not (is_foreign or is_history or names_former_peer):
-            if self._events.is_behind:
-                self._events.look_for(remote.handled_events, _events_in(remote))
+            if self.events.is_behind:
+                self.events.look_for(remote.handled_events, _events_in(remote))
             return 0
         # Past events are those that the peer knows, and all before its knowledge begins.
         # Others are still on their way, or come from the other side of a partition.
         # The peer's time may be forged. This node's clock limits how far it jumps, so the past
         # ends there at the latest; otherwise genuine new events would count as past.
-        past = min(remote.event_ltime, self._events.clock.time)
+        past = min(remote.event_ltime, self.events.clock.time)
         # If the peer sends no digests, as Serf does not, its oldest event has to tell where its
         # knowledge begins.
         first = min((ltime for ltime, events in remote.events if events), default=past)
@@ -219,20 +206,20 @@ class PushPullMerger:
         outage_end = 0
         if joins.is_returning:
             outage_end = joins.outage_ends_at
-            self._events.gave_up(range(self._events.last_released + 1, first))
-            self._events.look_for(remote.handled_events, _events_in(remote))
-            unhandled = self._events.unhandled(_events_in(remote))
+            self.events.gave_up(range(self.events.last_released + 1, first))
+            self.events.look_for(remote.handled_events, _events_in(remote))
+            unhandled = self.events.unhandled(_events_in(remote))
         peer_time = past
         # In a further state, only the digests say what is past, as far as their list is complete.
         # An event without one may have been sent when this node was a member already.
         if is_further_answer and is_encoding(remote.handled_events):
             past = min(past, max(time_of(remote.handled_events), outage_end))
         # So the events that wait for such a one go on waiting: this state may bring it.
-        self._events.start_at(max(past, min(peer_time, self._events.emitted_before)))
-        self._events.handled.joined(remote.handled_events, clock=peer_time, assumed_past=first)
+        self.events.start_at(max(past, min(peer_time, self.events.emitted_before)))
+        self.events.handled.joined(remote.handled_events, clock=peer_time, assumed_past=first)
         if joins.may_have_handled_more and not is_further_answer:
             joins.outage_ends_at = past
-        self._events.missed(unhandled, past)
+        self.events.missed(unhandled, past)
         return past
 
     def _merge_events(self, remote: PushPullState, past: int, source: Address) -> Iterator[None]:
@@ -241,20 +228,20 @@ class PushPullMerger:
 
         def hear(event: UserEvent) -> None:
             nonlocal has_new_late_events
-            is_late = self._events.is_late(event.ltime)
-            has_new_late_events |= self._events.fetched(event) and is_late
+            is_late = self.events.is_late(event.ltime)
+            has_new_late_events |= self.events.fetched(event) and is_late
 
         for count, event in enumerate(_events_in(remote), 1):
             if not count % STEP_EVENTS:
                 yield
-            self._merge_or_drop(self._events.ignore if event.ltime < past else hear, event, source)
-        self._events.exchanged(late=has_new_late_events)
+            self._merge_or_drop(self.events.ignore if event.ltime < past else hear, event, source)
+        self.events.exchanged(late=has_new_late_events)
 
     def _merge_or_drop(self, step: Callable[[T], object], part: T, source: Address) -> None:
         try:
             step(part)
         except WireError as error:
-            self._drop("part of a state", source, error)
+            self.drop("part of a state", source, error)
 
 
 def _events_in(state: PushPullState) -> Iterator[UserEvent]:

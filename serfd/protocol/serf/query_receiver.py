@@ -5,6 +5,7 @@ unless the asker is a member at the address that the query names.
 """
 
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 
 from serfd.base.bounded import BoundedMap
 from serfd.base.errors import AnswerTooLong, CommandError, WireError
@@ -60,39 +61,30 @@ RELAY_PROTOCOL_MIN = 5
 _RESPONSE = b"\x05"  # the first byte of an answer to a query, which gives its type
 
 
+@dataclass(eq=False, repr=False)
 class QueryReceiver:
     """Queries of other nodes and of this node, each until its deadline."""
 
-    def __init__(
-        self,
-        context: Context,
-        own_name: str,
-        own_tags: OwnTags,
-        members: Members,
-        memberlist: Memberlist,
-        *,
-        answer_internal: Callable[[HeardQuery], None],
-        response_size_limit: int,
-    ) -> None:
-        """`answer_internal` is called with each of Serf's own queries.
+    context: Context
+    own_name: str
+    own_tags: OwnTags
+    members: Members
+    memberlist: Memberlist
+    _: KW_ONLY
+    answer_internal: Callable[[HeardQuery], None]
+    """Is called with each of Serf's own queries."""
+    response_size_limit: int
+    """Bytes of an encoded answer."""
 
-        `response_size_limit`: bytes of an encoded answer.
-        """
-        self._context = context
-        self._own_name = own_name
-        self._own_tags = own_tags
-        self._members = members
-        self._memberlist = memberlist
-        self._answer_internal = answer_internal
-        self._response_size_limit = response_size_limit
+    def __post_init__(self) -> None:
         self.clock = LamportClock()
         self.compile_budget = CompileBudget()
         self._recent_ids: RecentRing[int] = RecentRing()
         self.handled = Handled()
         self._has_joined = False
         self._answerable = HeardQueries()
-        context.sizes.add("heard queries", self._answerable, HEARD_MAX)
-        self._repeatable: BoundedMap[QueryKey, HeardQuery] = context.sizes.mapping(
+        self.context.sizes.add("heard queries", self._answerable, HEARD_MAX)
+        self._repeatable: BoundedMap[QueryKey, HeardQuery] = self.context.sizes.mapping(
             "repeatable queries", REPEATABLE_MAX
         )
         self._relay_rates = Rates(RELAYS_RATE, RELAYS_BURST)
@@ -125,7 +117,7 @@ class QueryReceiver:
             if message.flags & NO_BROADCAST:
                 self._repeat(message)
             return False
-        self._context.metrics.count_one_of("serf.queries", message.name)
+        self.context.metrics.count_one_of("serf.queries", message.name)
         is_internal = message.name.startswith(INTERNAL)
         if not is_internal:
             digest = digest_of(message.ltime, b"%d" % message.id)
@@ -135,33 +127,30 @@ class QueryReceiver:
             self.handled.add(digest)
         # A stranger can make up any name, so all names that are not members' become None. They
         # share one budget for compiling filters, and one allowance of open queries.
-        known = self._members.get(message.source_node) is not None
+        known = self.members.get(message.source_node) is not None
         asker = message.source_node if known else None
         if not self._is_meant(message, asker):
             return True
         timeout = min(message.timeout_ns / 1e9, QUERY_TIMEOUT_MAX)
-        query = HeardQuery(message, self._context.time.now + timeout)
+        query = HeardQuery(message, self.context.time.now + timeout)
         self._repeatable[message.ltime, message.id] = query
         if message.flags & WANTS_ACK:
-            self._send(query, encode(query.acknowledgement(self._own_name)))
+            self._send(query, encode(query.acknowledgement(self.own_name)))
         # Its deadline has passed on arrival, so it gets an ack at most.
         if timeout <= 0:
             return True
         if is_internal:
             # It is answered now, so it needs no place among those that may be answered later.
-            self._answer_internal(query)
+            self.answer_internal(query)
             return True
         self._keep(query, asker)
-        self._context.effects.append(Emit(query.event))
+        self.context.effects.append(Emit(query.event))
         return True
 
-    def forget(self, ltime: int, number: int) -> None:
-        """A query can no longer be answered, because this node, which asked it, has ended it."""
-        if self._answerable.remove((ltime, number)):
-            self._context.timers.cancel_call(self._deadline_passed, ltime, number)
-
-    def _deadline_passed(self, ltime: int, number: int) -> None:
-        self._answerable.remove((ltime, number))
+    def forget(self, key: QueryKey) -> None:
+        """A query can no longer be answered: it has expired, or this node has withdrawn it."""
+        self._answerable.remove(key)
+        self.context.timers.cancel_call(self.forget, key)
 
     def respond(self, query: Query, payload: bytes) -> None:
         """Answer for the node's owner.
@@ -175,18 +164,18 @@ class QueryReceiver:
 
     def answer(self, heard: HeardQuery, payload: bytes) -> None:
         """Send an answer. Raises CommandError if it is too long, not the first, or over a rate."""
-        encoded = encode(heard.response(self._own_name, payload))
-        if len(encoded) > self._response_size_limit:
-            raise AnswerTooLong(f"response exceeds limit of {self._response_size_limit} bytes")
+        encoded = encode(heard.response(self.own_name, payload))
+        if len(encoded) > self.response_size_limit:
+            raise AnswerTooLong(f"response exceeds limit of {self.response_size_limit} bytes")
         if heard.answered:
             raise CommandError("response already sent")
         asked = heard.message
         is_internal = asked.name.startswith(INTERNAL)
-        if is_internal and not self._internal_rates.of(asked.addr).take(self._context.time.now):
+        if is_internal and not self._internal_rates.of(asked.addr).take(self.context.time.now):
             raise CommandError("too many answers to one address")
         heard.answered = True
         heard.repeated = 0  # Requests that came before the answer could not repeat it.
-        self._answerable.answered((heard.message.ltime, heard.message.id))
+        self._answerable.answered((asked.ltime, asked.id))
         self._send(heard, encoded)
 
     def relay(self, message: Relay, source: Address) -> None:
@@ -195,36 +184,36 @@ class QueryReceiver:
         Other messages and other addresses are refused, so that the node is not an open relay. So
         are long answers, and several in one packet: compressed, they cost their sender little.
         """
-        target = self._members.get(message.name)
+        target = self.members.get(message.name)
         if (
             len(message.addr) not in (4, 16)
             or target is None
             or target.peer.address != socket_address(message.addr, message.port)
             or message.inner[:1] != _RESPONSE
-            or len(message.inner) > self._response_size_limit
+            or len(message.inner) > self.response_size_limit
         ):
-            self._context.log.warn_limited(
+            self.context.log.warn_limited(
                 "relay", "refused to relay a message of %s to %s", source, shown(message.name)
             )
             return
-        if self._memberlist.may_answer(source):
-            self._memberlist.send_user(message.inner, target.peer.address)
+        if self.memberlist.prober.may_answer(source):
+            self.memberlist.sender.send_user(message.inner, target.peer.address)
 
     def _is_meant(self, message: QueryMessage, asker: str | None) -> bool:
         """Whether a query's filters match this node; an invalid filter is logged."""
         try:
             return is_meant(
                 message.filters,
-                self._own_name,
-                self._own_tags.tags,
+                self.own_name,
+                self.own_tags.tags,
                 may_compile=lambda pattern: self.compile_budget.pay(
-                    pattern, asker, self._context.time.now
+                    pattern, asker, self.context.time.now
                 ),
             )
         except WireError as error:
             name = shown(message.name)
             source = shown(message.source_node)
-            self._context.log.warn_limited("filters", "query %s of %s: %s", name, source, error)
+            self.context.log.warn_limited("filters", "query %s of %s: %s", name, source, error)
             return False
 
     def _repeat(self, message: QueryMessage) -> None:
@@ -238,13 +227,12 @@ class QueryReceiver:
 
     def _keep(self, query: HeardQuery, asker: str | None) -> None:
         """Keep a query until its deadline, so that this node's owner can answer it."""
-        ltime = query.message.ltime
-        number = query.message.id
-        displaced = self._answerable.add((ltime, number), query, asker)
-        self._context.timers.call_at(query.deadline, self._deadline_passed, ltime, number)
+        key = query.message.ltime, query.message.id
+        displaced = self._answerable.add(key, query, asker)
+        self.context.timers.call_at(query.deadline, self.forget, key)
         if displaced is not None:
-            self._context.timers.cancel_call(self._deadline_passed, *displaced)
-            self._context.log.warn_limited(
+            self.forget(displaced)
+            self.context.log.warn_limited(
                 "queries",
                 "Too many open queries of %s: an older query can no longer be answered",
                 shown(query.message.source_node),
@@ -257,13 +245,13 @@ class QueryReceiver:
         """
         message = heard.message
         if len(message.addr) not in (4, 16):
-            self._context.log.debug("query %s has no address to answer to", shown(message.name))
+            self.context.log.debug("query %s has no address to answer to", shown(message.name))
             return
         to = socket_address(message.addr, message.port)
-        asker = self._members.get(message.source_node)
+        asker = self.members.get(message.source_node)
         if asker is None or asker.peer.address != to:
-            if not self._stranger_rate.take(self._context.time.now):
-                self._context.log.warn_limited(
+            if not self._stranger_rate.take(self.context.time.now):
+                self.context.log.warn_limited(
                     "stranger",
                     "Not answering query %s of %s: %s is not its address as a member",
                     shown(message.name),
@@ -271,27 +259,27 @@ class QueryReceiver:
                     to,
                 )
                 return
-            self._memberlist.send_user(encoded, to)
+            self.memberlist.sender.send_user(encoded, to)
             return  # Members do not relay to strangers.
-        self._memberlist.send_user(encoded, to)
+        self.memberlist.sender.send_user(encoded, to)
         if again:
             return
         heard.sent.append(encoded)
         # As in Serf, nothing is relayed if there are fewer other members than relays requested.
-        if not message.relay_factor or len(self._members) < message.relay_factor + 1:
+        if not message.relay_factor or len(self.members) < message.relay_factor + 1:
             return
         relays = min(message.relay_factor, RELAYS_MAX)
-        if not self._relay_rates.of(to).take(self._context.time.now, relays):
-            self._context.log.warn_limited(
+        if not self._relay_rates.of(to).take(self.context.time.now, relays):
+            self.context.log.warn_limited(
                 "relays", "Too many answers to relay to %s", shown(message.source_node)
             )
             return
         relayed = encode(Relay(message.addr, message.port, message.source_node, encoded))
-        if len(relayed) > self._response_size_limit:
-            self._context.log.warn_limited(
+        if len(relayed) > self.response_size_limit:
+            self.context.log.warn_limited(
                 "long answer", "the answer to %s is too long to be relayed", shown(message.name)
             )
             return
-        for peer in self._memberlist.table.choose_alive(relays, self._context.rng):
+        for peer in self.memberlist.table.choose_alive(relays, self.context.rng):
             if peer.protocol_max >= RELAY_PROTOCOL_MIN:
-                self._memberlist.send_user(relayed, peer.address)
+                self.memberlist.sender.send_user(relayed, peer.address)

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Protocol
 
 from serfd.base.errors import CommandError, WireError
@@ -78,36 +79,30 @@ class UserAsker:
         self._effects.append(Finish(self.command, done))
 
 
+@dataclass(eq=False, repr=False)
 class QuerySender:
     """Queries of this node, each until it is answered or its deadline has passed."""
 
-    def __init__(
-        self,
-        context: Context,
-        config: Config,
-        own_name: str,
-        members: Members,
-        memberlist: Memberlist,
-        receiver: QueryReceiver,
-    ) -> None:
-        """`receiver` gets this node's own queries too: a node may answer itself."""
-        self._context = context
-        self._config = config
-        self._own_name = own_name
-        self._members = members
-        self._memberlist = memberlist
-        self._receiver = receiver
+    context: Context
+    config: Config
+    own_name: str
+    members: Members
+    memberlist: Memberlist
+    receiver: QueryReceiver
+    """It gets this node's own queries too: a node may answer itself."""
+
+    def __post_init__(self) -> None:
         # By Lamport time, which differs between the queries of one node.
         self._open: dict[int, OpenQuery] = {}
         self._askers: dict[int, Asker] = {}
         self._messages: dict[int, QueryMessage] = {}
-        context.sizes.add("open queries", self._open, QUERIES_OPEN_MAX + INTERNAL_OPEN_MAX)
+        self.context.sizes.add("open queries", self._open, QUERIES_OPEN_MAX + INTERNAL_OPEN_MAX)
 
     @property
     def default_timeout(self) -> float:
         """Seconds; depends on the size of the cluster (spec/serf 10)."""
-        config = self._config
-        rounds = math.ceil(math.log10(self._memberlist.table.present + 1))
+        config = self.config
+        rounds = math.ceil(math.log10(self.memberlist.table.present + 1))
         return config.gossip.gossip_interval * config.query_timeout_mult * rounds
 
     def ask(self, name: str, payload: bytes, params: QueryParams, asker: Asker) -> None:
@@ -115,8 +110,8 @@ class QuerySender:
 
         Raises CommandError if the query cannot be sent; then nothing was sent.
         """
-        config = self._config
-        memberlist = self._memberlist
+        config = self.config
+        memberlist = self.memberlist
         if config.protocol < QUERY_PROTOCOL_MIN:
             raise CommandError("Feature not supported")
         # Serf's internal queries are few, and must not wait for others, so the limit spares them.
@@ -127,11 +122,11 @@ class QuerySender:
         timeout = min(params.timeout or self.default_timeout, QUERY_TIMEOUT_MAX)
         local = memberlist.local
         message = QueryMessage(
-            ltime=self._receiver.clock.time,
-            id=self._context.rng.getrandbits(31),
+            ltime=self.receiver.clock.time,
+            id=self.context.rng.getrandbits(31),
             addr=local.addr,
             port=local.port,
-            source_node=self._own_name,
+            source_node=self.own_name,
             filters=encode_filters(params),
             flags=WANTS_ACK if params.want_ack else 0,
             relay_factor=params.relay_factor,
@@ -152,10 +147,10 @@ class QuerySender:
         )
         self._askers[message.ltime] = asker
         self._messages[message.ltime] = message
-        self._context.call_later(max(0.0, timeout), self.over, message.ltime)
-        self._context.call_later(_ask_again_pause(timeout), self._ask_again, message.ltime)
+        self.context.call_later(max(0.0, timeout), self.over, message.ltime)
+        self.context.call_later(_ask_again_pause(timeout), self._ask_again, message.ltime)
         # Deliver the query to this node too. That also advances the Lamport clock.
-        self._receiver.heard(message)
+        self.receiver.heard(message)
         if memberlist.table.anyone_else:
             memberlist.outbox.add(OutboxTopic.QUERY, encoded)
 
@@ -168,25 +163,25 @@ class QuerySender:
         """A response or an acknowledgement arrived."""
         asked = self._open.get(message.ltime)
         if asked is None or asked.id != message.id:
-            self._context.log.debug("reply for non-running query (LTime: %d)", message.ltime)
+            self.context.log.debug("reply for non-running query (LTime: %d)", message.ltime)
             return
-        member = self._members.get(message.sender)
+        member = self.members.get(message.sender)
         if member is None:
-            self._context.log.warn_limited(
+            self.context.log.warn_limited(
                 "answer", "query answered by %s, which is not a member", shown(message.sender)
             )
             return
         if asked.own_address_only and member.peer.address.host != source.host:
-            self._context.log.warn_limited(
+            self.context.log.warn_limited(
                 "address", "Ignoring an answer of %s from %s", shown(message.sender), source
             )
             return
         answer = asked.take(message)
         kind = "acks" if message.flags & IS_ACK else "responses"
         if answer is None:
-            self._context.metrics.count(f"serf.query_duplicate_{kind}")
+            self.context.metrics.count(f"serf.query_duplicate_{kind}")
             return
-        self._context.metrics.count(f"serf.query_{kind}")
+        self.context.metrics.count(f"serf.query_{kind}")
         asker = self._askers[message.ltime]
         asker.answered(answer)
         if asker.has_enough or asked.is_answered:
@@ -202,20 +197,18 @@ class QuerySender:
         message = self._messages[ltime]
         missing = asked.missing
         if len(missing) > ASKED_AGAIN_MEMBERS:
-            missing = self._context.rng.sample(missing, ASKED_AGAIN_MEMBERS)
+            missing = self.context.rng.sample(missing, ASKED_AGAIN_MEMBERS)
         again = encode(message._replace(flags=message.flags | NO_BROADCAST))
         for name in missing:
-            record = self._members.get(name)
-            if record is not None and name != self._own_name:
-                self._memberlist.send_user(again, record.peer.address)
+            record = self.members.get(name)
+            if record is not None and name != self.own_name:
+                self.memberlist.sender.send_user(again, record.peer.address)
         asked.asked_again += 1
         pause = _ask_again_pause(message.timeout_ns / 1e9)
         if asked.asked_again < ASKED_AGAIN_MAX:
-            self._context.call_later(pause, self._ask_again, ltime)
-        elif asked.asked_again < ASKED_AGAIN_LOSSY_MAX and self._memberlist.is_lossy:
-            self._context.call_later(
-                self._memberlist.lag.stretch(pause / 2), self._ask_again, ltime
-            )
+            self.context.call_later(pause, self._ask_again, ltime)
+        elif asked.asked_again < ASKED_AGAIN_LOSSY_MAX and self.memberlist.is_lossy:
+            self.context.call_later(self.memberlist.lag.stretch(pause / 2), self._ask_again, ltime)
 
     def over(self, ltime: int) -> None:
         """End a query of this node: all members have answered, or its deadline has passed."""
@@ -226,7 +219,7 @@ class QuerySender:
         """End the query of this command, without a result. Return whether there is one."""
         for ltime, asker in self._askers.items():
             if isinstance(asker, UserAsker) and asker.command is command:
-                self._receiver.forget(ltime, self._close(ltime).id)
+                self.receiver.forget((ltime, self._close(ltime).id))
                 return True
         return False
 
@@ -238,15 +231,15 @@ class QuerySender:
                 self.over(ltime)
 
     def _close(self, ltime: int) -> OpenQuery:
-        self._context.timers.cancel_call(self.over, ltime)
-        self._context.timers.cancel_call(self._ask_again, ltime)
+        self.context.timers.cancel_call(self.over, ltime)
+        self.context.timers.cancel_call(self._ask_again, ltime)
         del self._messages[ltime]
         del self._askers[ltime]
         return self._open.pop(ltime)
 
     def _audience(self, filters: Sequence[bytes]) -> set[str]:
         """Return the names of the living members that match; an invalid filter matches none."""
-        peers = [r.peer for r in self._members if r.status is Status.ALIVE]
+        peers = [r.peer for r in self.members if r.status is Status.ALIVE]
         try:
             return {
                 p.name
@@ -258,7 +251,7 @@ class QuerySender:
 
     def _compile_for_owner(self, pattern: bytes) -> bool:
         # The time for compiling patterns is rationed only for other nodes' queries.
-        self._receiver.compile_budget.allow(pattern)
+        self.receiver.compile_budget.allow(pattern)
         return True
 
 

@@ -3,6 +3,8 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from serfd.base.errors import CommandError, WireError
 from serfd.events import Query, QueryAnswer, QueryDone
 from serfd.protocol.serf.patterns import matcher
@@ -122,7 +124,7 @@ class OpenQuery:
     """A query that this node has asked, and which members have answered it (spec/serf 11.7)."""
 
     __slots__ = (
-        "_acks", "_acks_suffice", "_answers_max", "_awaited", "_responses", "_wait_all",
+        "_acks", "_acks_suffice", "_awaited", "_responses", "_wait_all",
         "_wants_ack", "asked_again", "id", "own_address_only",
     )  # fmt: skip
 
@@ -133,14 +135,12 @@ class OpenQuery:
         audience: set[str],
         *,
         acks_suffice: bool = False,
-        answers_max: int = ANSWERS_MAX,
     ) -> None:
         """`number`: the query's id. `audience`: the living members that match the filters.
 
         `acks_suffice`: members only acknowledge this query, they never respond.
         """
         self.id = number
-        self._answers_max = answers_max
         self._wants_ack = params.want_ack
         self._acks_suffice = acks_suffice and params.want_ack
         self._awaited = audience
@@ -155,7 +155,7 @@ class OpenQuery:
         """Count an answer. Return None if it is a duplicate, or exceeds the limit."""
         is_ack = bool(message.flags & IS_ACK)
         seen = self._acks if is_ack else self._responses
-        if message.sender in seen or len(seen) >= self._answers_max:
+        if message.sender in seen or len(seen) >= ANSWERS_MAX:
             return None
         seen.add(message.sender)
         return QueryAnswer(message.sender, message.payload, is_ack)
@@ -186,19 +186,16 @@ class OpenQuery:
         return QueryDone(len(self._acks), len(self._responses), len(self._awaited))
 
 
-class HeardQuery:
+class HeardQuery(Struct, eq=False):
     """A query that this node may answer once, until its deadline."""
 
-    __slots__ = ("answered", "deadline", "message", "repeated", "sent")
-
-    def __init__(self, message: QueryMessage, deadline: float) -> None:
-        self.message = message
-        self.deadline = deadline
-        self.answered = False
-        self.sent: list[bytes] = []
-        """The messages sent to the asker, encoded: the acknowledgement and the answer."""
-        self.repeated = 0
-        """How many times these messages were sent again."""
+    message: QueryMessage
+    deadline: float
+    answered: bool = False
+    sent: list[bytes] = []
+    """The messages sent to the asker, encoded: the acknowledgement and the answer."""
+    repeated: int = 0
+    """How many times these messages were sent again."""
 
     @property
     def event(self) -> Query:

@@ -17,22 +17,13 @@ class RoundTrips:
 
     def __init__(self, context: Context, own_name: str) -> None:
         self._context = context
-        self._client = CoordinateClient(own_name, context.rng)
+        self.coordinates = CoordinateClient(own_name, context.rng)
         self._encoded: tuple[Coordinate | None, bytes] = (None, b"")
         """The latest payload. When many members die, a node acks a hundred pings a second."""
 
-    @property
-    def resets(self) -> int:
-        """How often the coordinate became invalid and was reset."""
-        return self._client.resets
-
-    def coordinate(self, name: str) -> Coordinate | None:
-        """Return a member's coordinate, if it is known."""
-        return self._client.get(name)
-
     def ack_payload(self) -> bytes:
         """Return this node's coordinate, encoded."""
-        own = self._client.own
+        own = self.coordinates.own
         if self._encoded[0] is not own:
             self._encoded = own, encode_coordinate(own)
         return self._encoded[1]
@@ -48,16 +39,13 @@ class RoundTrips:
             return
         if other is None:
             return
-        before = self._client.own
-        why = self._client.update(peer.name, other, rtt)
+        before = self.coordinates.own
+        why = self.coordinates.update(peer.name, other, rtt)
         if why is not None:
             self._context.metrics.count("serf.coordinate.rejected")
             self._context.log.log(TRACE, "Rejected coordinate from %s: %s", peer.name, why)
             return
-        moved = 1e3 * distance(before, self._client.own)
+        moved = 1e3 * distance(before, self.coordinates.own)
         self._context.metrics.sample("serf.coordinate.adjustment-ms", moved)
         if rtt == 0:
             self._context.metrics.count("serf.coordinate.zero-rtt")
-
-    def forget(self, name: str) -> None:
-        self._client.forget(name)

@@ -39,22 +39,16 @@ class Search:
     """Keeps one queue of members to join, and decides when the next ones are tried."""
 
     def __init__(
-        self,
-        context: Context,
-        config: Config,
-        members: Members,
-        memberlist: Memberlist,
-        *,
-        lost_max: int = LOST_MAX,
+        self, context: Context, config: Config, members: Members, memberlist: Memberlist
     ) -> None:
-        """`lost_max`: of more lost members, those looked for longest are given up."""
         self._context = context
         self._members = members
         self._memberlist = memberlist
         self._interval = config.reconnect_interval
         self._ping_interval = PING_INTERVALS * config.gossip.probe_interval
         self._pauses = Backoff(first=config.gossip.probe_interval, longest=self._interval)
-        self._lost: BoundedMap[str, Address] = context.sizes.mapping("lost members", lost_max)
+        self._lost: BoundedMap[str, Address] = context.sizes.mapping("lost members", LOST_MAX)
+        """Of too many, those looked for longest are given up."""
         self._untried: list[str] = []
         """Of this round; the last one is next."""
         self._rejoins_left = 0

@@ -12,14 +12,13 @@ from serfd.base.text import shown
 from serfd.config.settings import Config
 from serfd.events import MemberEventKind, Status
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Address, Command, Finish
+from serfd.protocol.effects import Address, Command
 from serfd.protocol.gossip.delegate import Listing
 from serfd.protocol.gossip.join import JoinRun
 from serfd.protocol.gossip.outbox import OutboxTopic
 from serfd.protocol.gossip.peer import Peer
 from serfd.protocol.gossip.standing import Standing
 from serfd.protocol.serf import name_conflict
-from serfd.protocol.serf.figures import Figures
 from serfd.protocol.serf.gossip_layer import build_memberlist
 from serfd.protocol.serf.joins import JoinAsked, Joins
 from serfd.protocol.serf.keyring_queries import KeyringQueries
@@ -41,6 +40,7 @@ from serfd.protocol.serf.round_trips import RoundTrips
 from serfd.protocol.serf.search import Rejoining, Search
 from serfd.protocol.serf.services import Services
 from serfd.protocol.serf.snapshot_writer import SnapshotWriter
+from serfd.protocol.serf.stats import Stats
 from serfd.protocol.serf.trust import TrustRule
 from serfd.protocol.serf.user_events import EventReceiver, EventSender
 from serfd.protocol.wire.sealing import Keyring
@@ -111,7 +111,6 @@ class SerfLayer:
             serf_members=self.members,
             delegate=self,
         )
-        table = self.memberlist.table
         self._outbox = self.memberlist.outbox
         self.membership = Membership(
             context,
@@ -163,7 +162,7 @@ class SerfLayer:
             context,
             self.event_receiver,
             self._outbox,
-            table,
+            self.memberlist.table,
             size_limit=config.user_event_size_limit,
         )
         self.query_receiver = QueryReceiver(
@@ -226,10 +225,10 @@ class SerfLayer:
             self.keyring_queries,
             self.joins,
             missing=self.missing,
-            drop=self.memberlist.drop,
+            drop=self.memberlist.symptoms.drop,
             settled=self.member_settled,
         )
-        self.figures = Figures(
+        self.stats = Stats(
             context,
             self.members,
             self.memberlist,
@@ -302,7 +301,7 @@ class SerfLayer:
             if topic := self._handle(decode(payload, GOSSIPED), source):
                 self._outbox.pass_on(topic, payload, source)
         except WireError as error:
-            self.memberlist.drop("message", source, error)
+            self.memberlist.symptoms.drop("message", source, error)
 
     def answer_fetch(self, request: bytes) -> bytes:
         return self.services.answer(request)
@@ -361,7 +360,7 @@ class SerfLayer:
     def name_conflict(self, held: Peer, rumour: Alive) -> None:
         self._name_conflicts.seen(held, rumour)
 
-    def name_contested(self, claim: Alive) -> None:
+    def name_contested(self) -> None:
         self._name_conflicts.contested()
 
     def member_upgraded(self, name: str) -> None:
@@ -413,7 +412,7 @@ class SerfLayer:
         error = self._timeout_errors.pop(handle)
         # Without another member, the outbox reports a timeout immediately; that is no error.
         lost = not in_time and self.memberlist.table.anyone_else
-        self._context.effects.append(Finish(handle, CommandError(error) if lost else None))
+        self._context.finish(handle, CommandError(error) if lost else None)
 
     # What the membership reports (`serfd.protocol.serf.membership.MembershipListener`).
 
@@ -422,9 +421,10 @@ class SerfLayer:
         self.signs.follow(record)
         if self.snapshot is not None:
             self.snapshot.joined(record)
-        self.missing.member_is_back(record.peer.name)
-        self.search.settled(record.peer.name)
-        self.memberlist.contact.settled(record.peer.name)
+        name = record.peer.name
+        self.missing.member_is_back(name)
+        self.search.settled(name)
+        self.memberlist.contact.settled(name)
 
     def member_is_gone(self, record: MemberRecord, kind: MemberEventKind) -> None:
         name = record.peer.name
@@ -453,16 +453,17 @@ class SerfLayer:
             self.snapshot.settled(name)
 
     def member_forgotten(self, record: MemberRecord) -> None:
-        self.services.forget(record.peer.name)
-        self.signs.forget(record.peer.name)
+        name = record.peer.name
+        self.services.forget(name)
+        self.signs.forget(name)
         self.missing.member_forgotten(record)
         if self.round_trips is not None:
-            self.round_trips.forget(record.peer.name)
+            self.round_trips.coordinates.forget(name)
 
     def member_pruned(self, name: str) -> None:
         self.missing.member_pruned(name)
         # Gossip may not have noticed the member's end yet.
-        self.memberlist.prune(name)
+        self.memberlist.rumours.prune(name)
         self.member_settled(name)
         self.trust_rule.log_change()
 

@@ -51,16 +51,14 @@ class FetchListener(Protocol):
         """These members' definitions were asked for, with or without success."""
 
 
-class _Want:
+class _Want(Struct, eq=False):
     """Lacking definitions: their publishers by name, and the tries and mere acks so far."""
 
-    __slots__ = ("acks", "is_denied", "publishers", "tries")
-
-    def __init__(self) -> None:
-        self.publishers: dict[str, Peer] = {}
-        self.tries = self.acks = 0
-        self.is_denied = False
-        """Whether a member has answered a request for them, and did not have them."""
+    publishers: dict[str, Peer] = {}
+    tries: int = 0
+    acks: int = 0
+    is_denied: bool = False
+    """Whether a member has answered a request for them, and did not have them."""
 
     @property
     def publisher(self) -> Peer:
@@ -140,9 +138,8 @@ class ServiceFetches:
         for digest, tried in self._wants.items():
             if tried.tries:
                 # A new object, so that the end of a fetch that still hangs does not count.
-                want = self._wants[digest] = _Want()
-                want.publishers = tried.publishers
-                publishers += want.publishers
+                self._wants[digest] = _Want(tried.publishers)
+                publishers += tried.publishers
                 self._next_tries.set(digest, self._context.time.now)
         self._schedule()
         return publishers
@@ -208,7 +205,9 @@ class ServiceFetches:
         if len(self._overdue_tries) < LATE_MAX:
             timeout = max(timeout, config.tcp_timeout)
         request = encode_request({digest: base for digest, (base, _) in bases.items()})
-        self._memberlist.fetch(source.address, Fetch(request, partial(self._over, tried)), timeout)
+        self._memberlist.exchanges.fetch(
+            source.address, Fetch(request, partial(self._over, tried)), timeout
+        )
 
     def allowance(self, member: str) -> float:
         """Return the seconds by which a fetch from a member may take longer than on a LAN."""
@@ -276,7 +275,7 @@ class ServiceFetches:
             try:
                 found = decode_answer(fetch.answer, bases)
             except WireError as error:
-                self._memberlist.drop("message", source, error)
+                self._memberlist.symptoms.drop("message", source, error)
             else:
                 self._sources.answered(source)
                 return found

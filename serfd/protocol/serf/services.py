@@ -1,6 +1,7 @@
 """The services of all members, kept in step with the tag by which each announces its own."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass
 from itertools import islice, zip_longest
 
 from msgspec.structs import replace
@@ -34,33 +35,27 @@ without them."""
 _TAG_BYTES = SERVICES_TAG.encode()
 
 
+@dataclass(eq=False, repr=False)
 class Services:
     """Publishes this node's services, and fetches the services of other members.
 
     The record of a member keeps its old services until the new definitions have arrived.
     """
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        members: Members,
-        membership: Membership,
-        memberlist: Memberlist,
-        *,
-        tags: OwnTags,
-        trust_rule: TrustRule,
-    ) -> None:
-        self._context = context
-        self._members = members
-        self._membership = membership
-        self._memberlist = memberlist
-        self._tags = tags
-        self._trust_rule = trust_rule
-        self._store = ServiceStore(context.sizes)
+    context: Context
+    config: GossipConfig
+    members: Members
+    membership: Membership
+    memberlist: Memberlist
+    _: KW_ONLY
+    tags: OwnTags
+    trust_rule: TrustRule
+
+    def __post_init__(self) -> None:
+        self._store = ServiceStore(self.context.sizes)
         self._own = self._last_checked = OwnDefinitions()
         """What was checked last is usually published next."""
-        self.fetches = ServiceFetches(context, config, memberlist, self)
+        self.fetches = ServiceFetches(self.context, self.config, self.memberlist, self)
         self._shown_digests: dict[str, bytes] = {}
         self.lacking: dict[str, Announcement] = {}
         """For each member whose service definitions are still being fetched, what its tag
@@ -70,11 +65,15 @@ class Services:
         self._services_before_fetch: dict[str, tuple[Service, ...]] = {}
         self._to_review: dict[str, None] = {}
         self._unreadable_parts: dict[str, Sequence[str]] = {}
-        context.sizes.add(
-            "members with unreadable services", self._unreadable_parts, lambda: len(members)
+        self.context.sizes.add(
+            "members with unreadable services", self._unreadable_parts, lambda: len(self.members)
         )
-        context.sizes.add("members with services", self._shown_digests, lambda: len(members))
-        context.sizes.add("members whose services are lacking", self.lacking, lambda: len(members))
+        self.context.sizes.add(
+            "members with services", self._shown_digests, lambda: len(self.members)
+        )
+        self.context.sizes.add(
+            "members whose services are lacking", self.lacking, lambda: len(self.members)
+        )
 
     @property
     def crowded_out(self) -> int:
@@ -90,7 +89,7 @@ class Services:
         """
         own = self._last_checked = self._own.changed_to(services, self._last_checked)
         if services:
-            self._tags.check_announcement(wire.encode_tag(bytes(DIGEST_SIZE), services))
+            self.tags.check_announcement(wire.encode_tag(bytes(DIGEST_SIZE), services))
         return own
 
     def publish(self, services: Sequence[Service]) -> None:
@@ -101,19 +100,19 @@ class Services:
             if own.digest not in self._store:
                 self._store.add(own.digest, own.encoded, dict(enumerate(own.services)))
             tag = wire.encode_tag(own.digest, services)
-        self._tags.announce(tag)
-        if self._tags.meta != self._memberlist.local.meta:
-            self._memberlist.update_meta(None)
+        self.tags.announce(tag)
+        if self.tags.meta != self.memberlist.local.meta:
+            self.memberlist.update_meta(None)
 
     def answer(self, request: bytes) -> bytes:
         """Return the answer to a member's request for definitions. Raises WireError."""
-        self._context.metrics.count("services.fetches.served")
+        self.context.metrics.count("services.fetches.served")
         bases = decode_request(request)
         return encode_answer(bases, self._store.encoded((*bases, *bases.values())))
 
     def format_problems(self) -> Iterator[NodeProblem]:
         """Yield a problem if this node cannot read all of other members' services."""
-        peers = (record.peer for record in map(self._members.get, self._unreadable_parts) if record)
+        peers = (record.peer for record in map(self.members.get, self._unreadable_parts) if record)
         present = {
             peer.name: self._unreadable_parts[peer.name] for peer in peers if peer.is_present
         }
@@ -122,7 +121,7 @@ class Services:
 
     def fetch_problem(self) -> NodeProblem | None:
         """Return a problem if a member's definitions have been lacking for `PAUSE_MAX` seconds."""
-        since = self._context.time.now - PAUSE_MAX
+        since = self.context.time.now - PAUSE_MAX
         names = sorted(name for name, began in self._wait_began_at.items() if began <= since)
         if not names or self._store.is_full:  # a full catalog is a problem of its own
             return None
@@ -132,7 +131,7 @@ class Services:
             f"the services of {shown(names[0])}{more} cannot be fetched over TCP, "
             "so they are missing or outdated here",
             "run serfctl doctor: a firewall may block TCP, or a small MTU its large segments",
-            nodes=(self._memberlist.local.name, names[0]),
+            nodes=(self.memberlist.local.name, names[0]),
             subject="definitions",
         )
 
@@ -177,7 +176,7 @@ class Services:
             self.lacking[name] = announced
             self._store.retain(announced.digest)
             self.fetches.want(announced.digest, record.peer)
-            self._trust_rule.services_lacking(name, has_previous=name in self._shown_digests)
+            self.trust_rule.services_lacking(name, has_previous=name in self._shown_digests)
             # An instance in maintenance stays so during the fetch: the member may have removed it.
             self._services_before_fetch[name] = record.services
             if lacked is None:
@@ -192,7 +191,7 @@ class Services:
         The fetches have probably failed through this node's own isolation.
         """
         for name in self.fetches.start_over():
-            self._trust_rule.services_lacking(name, has_previous=name in self._shown_digests)
+            self.trust_rule.services_lacking(name, has_previous=name in self._shown_digests)
             self._begin_wait(name)
 
     def give_up(self, name: str) -> None:
@@ -201,7 +200,7 @@ class Services:
         self._wait_deadlines.cancel(name)
         self._wait_began_at.pop(name, None)
         self._services_before_fetch.pop(name, None)
-        self._trust_rule.services_settled(name)
+        self.trust_rule.services_settled(name)
 
     def forget(self, name: str) -> None:
         """Drop all that is kept about the services of a member that is no longer listed."""
@@ -222,20 +221,17 @@ class Services:
 
     def definitions_arrived(self, digest: bytes, data: bytes, publisher: str) -> bool:
         """Store fetched definitions; return False if memory is full."""
-        if not self._store.has_room(is_change=publisher in self._shown_digests):
+        old = self._shown_digests.get(publisher)
+        if not self._store.has_room(is_change=old is not None):
             line = "No room for the services of %s: the catalog has reached its limit of %d MiB"
-            self._context.log.error_limited("catalog", line, shown(publisher), MEMORY_MAX >> 20)
-            self._trust_rule.catalog_full()
+            self.context.log.error_limited("catalog", line, shown(publisher), MEMORY_MAX >> 20)
+            self.trust_rule.catalog_full()
             return False
-        known = (
-            self._store.by_row(self._shown_digests[publisher])
-            if publisher in self._shown_digests
-            else {}
-        )
+        known = {} if old is None else self._store.by_row(old)
         services, faults = wire.decode_definitions(data, known)
         if faults:  # The definitions match the digest, so no other member has better ones.
             line = "Ignoring what is invalid in the services of %s: %s"
-            self._context.log.warn_limited("definitions", line, shown(publisher), faults[0])
+            self.context.log.warn_limited("definitions", line, shown(publisher), faults[0])
         self._store.add(digest, data, services, faults)
         return True
 
@@ -243,23 +239,23 @@ class Services:
         """Schedule a `_review` of these members after an attempt to fetch their services."""
         for name in names:
             self._to_review[name] = None
-        if not self._context.timers.is_set(self._review):
-            self._context.call_later(0.0, self._review)
+        if not self.context.timers.is_set(self._review):
+            self.context.call_later(0.0, self._review)
 
     def _waits_overdue(self) -> None:
         """Warn of each member whose definitions are overdue, and schedule its `_review`."""
-        now = self._context.time.now
+        now = self.context.time.now
         while (name := self._wait_deadlines.pop_due(now)) is not None:
             # A slow link earns more time. It is added only now, when it may have been measured.
             deadline = self._wait_began_at[name] + WAIT_MAX + self.fetches.allowance(name)
             if deadline > now:
                 self._wait_deadlines.set(name, deadline)
                 continue
-            record = self._members.get(name)
+            record = self.members.get(name)
             assert record is not None
             line = "Cannot fetch the services of %s from any member; is TCP to %s open?"
             if not self._store.is_full:
-                self._context.log.warn_limited("fetch", line, shown(name), record.peer.address)
+                self.context.log.warn_limited("fetch", line, shown(name), record.peer.address)
             self.fetch_ended([name])
         self._set_timer()
 
@@ -267,7 +263,7 @@ class Services:
         """Put the services that have arrived into the records of up to `SLICE` waiting members."""
         for name in list(islice(self._to_review, SLICE)):
             del self._to_review[name]
-            record = self._members.get(name)
+            record = self.members.get(name)
             lacked = self.lacking[name]
             assert record is not None
             before = record.snapshot()
@@ -278,19 +274,19 @@ class Services:
                 self.give_up(name)
             self.follow(record)
             if record.services != before.services:
-                self._membership.services_arrived(record, before)
+                self.membership.services_arrived(record, before)
         if self._to_review:
-            self._context.call_later(SLICE_GAP, self._review)
+            self.context.call_later(SLICE_GAP, self._review)
 
     def _begin_wait(self, name: str) -> None:
         """Wait for a member's definitions; `_waits_overdue` allows more time on a slow link."""
-        now = self._wait_began_at[name] = self._context.time.now
+        now = self._wait_began_at[name] = self.context.time.now
         self._wait_deadlines.set(name, now + WAIT_MAX)
         self._set_timer()
 
     def _set_timer(self) -> None:
         if (due := self._wait_deadlines.earliest) is not None:
-            self._context.timers.call_at(due, self._waits_overdue)
+            self.context.timers.call_at(due, self._waits_overdue)
 
     def _do_without(self, record: MemberRecord, announced: Announcement) -> None:
         """Stop waiting for a member's overdue definitions.
@@ -302,9 +298,9 @@ class Services:
         # If several members were asked and none has answered, the fault is probably on this node,
         # and its catalog would be empty: so it stays distrusted. It goes on if there is only one
         # other member to ask, or if one has answered without the definitions.
-        is_only_source = self._memberlist.table.present <= 2
+        is_only_source = self.memberlist.table.present <= 2
         if is_only_source or self.fetches.is_denied(self.lacking[name].digest):
-            self._trust_rule.services_settled(name)
+            self.trust_rule.services_settled(name)
 
     def _lower_health(self, record: MemberRecord, announced: Announcement) -> None:
         """Lower the health of a member's old instances to the worst that its tag announces.
@@ -321,7 +317,7 @@ class Services:
             for service in self._services_before_fetch[record.peer.name]
         )
         if services != record.services:
-            self._members.set_services(record.peer.name, services)
+            self.members.set_services(record.peer.name, services)
 
     def _show(self, name: str, announced: Announcement | None) -> None:
         """Give a member's record the stored services of its announcement; with None, none."""
@@ -332,9 +328,9 @@ class Services:
                 self._unreadable_parts[name] = faults
             self._shown_digests[name] = announced.digest
             self._store.retain(announced.digest)
-            self._members.set_services(name, self._store.services(announced))
+            self.members.set_services(name, self._store.services(announced))
         elif old is not None:
-            self._members.set_services(name, ())
+            self.members.set_services(name, ())
         if old is not None:
             self._store.release(old)
 

@@ -77,8 +77,6 @@ def replay(
     lines: Iterable[str],
     *,
     rejoin_after_leave: bool,
-    members_max: int = MEMBERS_MAX,
-    lost_max: int = LOST_MAX,
 ) -> Remembered:
     """Read the lines of a snapshot, given without their newlines. Invalid lines are skipped."""
     nodes: dict[str, str] = {}
@@ -98,17 +96,17 @@ def replay(
                 name, space, address = rest.rpartition(" ")
                 if not space:
                     warnings.add("Failed to parse address", line)
-                elif name in nodes or len(nodes) < members_max:
+                elif name in nodes or len(nodes) < MEMBERS_MAX:
                     nodes[name] = address
                     lost.pop(name, None)
                 else:
-                    warnings.add(f"More than {members_max} nodes in the snapshot", line)
+                    warnings.add(f"More than {MEMBERS_MAX} nodes in the snapshot", line)
             case "not-alive" if colon and "\0" not in rest:
                 nodes.pop(rest, None)
             case "#lost" if colon:
                 name, space, address = rest.rpartition(" ")
                 if space:
-                    _keep_lost(lost, name, address, lost_max)
+                    _keep_lost(lost, name, address)
             case "#found" if colon:
                 lost.pop(rest, None)
             case "clock" | "event-clock" | "query-clock" if colon:
@@ -170,8 +168,6 @@ class Snapshot:
         "_incarnation",
         "_keeps_nodes",
         "_lost",
-        "_lost_max",
-        "_members_max",
         "_nodes",
         "_size",
         "_unknown",
@@ -182,21 +178,15 @@ class Snapshot:
         remembered: Remembered,
         *,
         rejoin_after_leave: bool,
-        members_max: int = MEMBERS_MAX,
-        lost_max: int = LOST_MAX,
     ) -> None:
         """`remembered`: the content of the file to which the lines will be appended."""
-        self._members_max = members_max
-        self._lost_max = lost_max
         self._nodes = dict(remembered.nodes)
         self._lost = dict(remembered.lost)
-        self._clocks = dict(
-            zip(
-                _CLOCKS,
-                (remembered.clock, remembered.event_clock, remembered.query_clock),
-                strict=True,
-            )
-        )
+        self._clocks = {
+            "clock": remembered.clock,
+            "event-clock": remembered.event_clock,
+            "query-clock": remembered.query_clock,
+        }
         self._incarnation = remembered.incarnation
         self._keeps_nodes = rejoin_after_leave
         self._has_left = False
@@ -212,7 +202,7 @@ class Snapshot:
         if (
             self._has_left
             or self._nodes.get(name) == address
-            or (name not in self._nodes and len(self._nodes) >= self._members_max)
+            or (name not in self._nodes and len(self._nodes) >= MEMBERS_MAX)
             or name_fault(name) is not None
             or _CONTROL.search(name)
         ):
@@ -237,7 +227,7 @@ class Snapshot:
         address = None if self._has_left else self._nodes.pop(name, None)
         if address is None:
             return []
-        _keep_lost(self._lost, name, address, self._lost_max)
+        _keep_lost(self._lost, name, address)
         return self._written([f"not-alive: {name}", f"{_LOST}: {name} {address}"])
 
     def clocks(self, *, member: int, event: int, query: int) -> list[str]:
@@ -305,10 +295,10 @@ class Snapshot:
         return lines
 
 
-def _keep_lost(lost: dict[str, str], name: str, address: str, lost_max: int) -> None:
+def _keep_lost(lost: dict[str, str], name: str, address: str) -> None:
     lost.pop(name, None)
     lost[name] = address
-    if len(lost) > lost_max:
+    if len(lost) > LOST_MAX:
         del lost[next(iter(lost))]
 
 

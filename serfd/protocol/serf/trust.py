@@ -13,6 +13,8 @@ The first of these cases that applies gives the `Trust`:
 Most of these cases follow from the gossip layer's `Standing`.
 """
 
+from dataclasses import KW_ONLY, dataclass
+
 from serfd.events import Trust
 from serfd.protocol.context import Context
 from serfd.protocol.gossip.memberlist import Memberlist
@@ -33,30 +35,25 @@ _STILL_JOINING = Trust.JOINING
 _TRUSTED = Trust.TRUSTED
 
 
+@dataclass(eq=False, repr=False)
 class TrustRule:
     """Decides about trust and isolation, and logs their changes."""
 
-    def __init__(
-        self,
-        context: Context,
-        memberlist: Memberlist,
-        search: Search,
-        leaving: Leaving,
-        name_conflicts: NameConflicts,
-        *,
-        is_meant_to_join: bool,
-    ) -> None:
-        self._context = context
-        self._table = memberlist.table
-        self._contact = memberlist.contact
-        self._is_meant_to_join = is_meant_to_join
-        if is_meant_to_join:
+    context: Context
+    memberlist: Memberlist
+    search: Search
+    leaving: Leaving
+    name_conflicts: NameConflicts
+    _: KW_ONLY
+    is_meant_to_join: bool
+
+    def __post_init__(self) -> None:
+        self._table = self.memberlist.table
+        self._contact = self.memberlist.contact
+        if self.is_meant_to_join:
             self._contact.expect_state()
-        self._search = search
-        self._leaving = leaving
-        self._conflicts = memberlist.conflicts
-        self._disputes = memberlist.disputes
-        self._name_conflicts = name_conflicts
+        self._conflicts = self.memberlist.conflicts
+        self._disputes = self.memberlist.disputes
         self._isolated_since: float | None = None
         self._awaited_services: set[str] = set()
         """Members whose services must arrive before the list is trusted."""
@@ -72,7 +69,27 @@ class TrustRule:
     @property
     def trust(self) -> Trust:
         """The trust at this moment, which `take_change` may not have reported yet."""
-        return self._decide()
+        contact = self._contact
+        standing = contact.standing
+        if self.leaving.stage is not _ALIVE:
+            return Trust.LEFT
+        # The first test only saves a call in the usual case.
+        is_alone = self._table.present <= 1 and not self._table.anyone_else
+        # No member is failed or lost, so a list of only this node is right, unless it still has a
+        # cluster to join.
+        if is_alone and not self.search.sought:
+            is_waiting = self.is_meant_to_join and not standing.has_met
+            return Trust.JOINING if is_waiting else Trust.TRUSTED
+        # An unsettled join only prolongs JOINING. A later dispute or vote does not bring it back.
+        if standing is _JOINING or (self._reported_trust is _STILL_JOINING and self._is_meeting()):
+            return Trust.JOINING
+        if is_alone:
+            return Trust.ISOLATED
+        # Others are listed as alive, but those with a doubtful verdict may be alive too. Once
+        # somebody answers, the list is being corrected.
+        if contact.doubtful or standing is _CUT_OFF:
+            return Trust.ISOLATED if contact.is_lost else Trust.RECOVERING
+        return Trust.FETCHING if self._awaited_services else Trust.TRUSTED
 
     def services_lacking(self, name: str, *, has_previous: bool) -> None:
         """A member's services are being fetched. That delays trust, but does not end it."""
@@ -96,12 +113,12 @@ class TrustRule:
 
     def bootstrap(self) -> None:
         """This node is the first of a new cluster, unless it knows of other members."""
-        self._is_meant_to_join = False
+        self.is_meant_to_join = False
 
     def take_change(self) -> bool:
         """Return whether the trust or `is_catching_up` has changed since the last call."""
         before = self._reported_trust
-        trust = self._decide()
+        trust = self.trust
         present = self._table.present
         self._most_present = present if trust is _TRUSTED else max(self._most_present, present)
         was_catching_up = self.is_catching_up
@@ -120,9 +137,9 @@ class TrustRule:
             return self.is_catching_up is not was_catching_up
         self._reported_trust = trust
         if trust is Trust.ISOLATED and self._table.anyone_else:
-            self._context.log.warning("Nobody answers: the list of members is no longer trusted")
+            self.context.log.warning("Nobody answers: the list of members is no longer trusted")
         elif trust and self._was_trusted:
-            self._context.log.info("The list of members is trusted again")
+            self.context.log.info("The list of members is trusted again")
         self._was_trusted |= bool(trust)
         return True
 
@@ -135,7 +152,7 @@ class TrustRule:
         leaves.
         """
         is_alone = not self._table.anyone_else
-        return is_alone and self._search.sought > 0 and self._leaving.stage is Stage.ALIVE
+        return is_alone and self.search.sought > 0 and self.leaving.stage is Stage.ALIVE
 
     @property
     def is_survivor(self) -> bool:
@@ -147,55 +164,32 @@ class TrustRule:
 
     def log_change(self) -> None:
         """The membership changed, or time passed: log whether this node is isolated."""
-        if self._leaving.stage is not _ALIVE or (
+        if self.leaving.stage is not _ALIVE or (
             self._isolated_since is None and self._table.present > 1
         ):
             return
         if self.is_isolated:
             if self._isolated_since is None:
-                self._isolated_since = self._context.time.now
-            if not self._context.timers.is_set(self.log_change):
-                self._context.log.warning(
+                self._isolated_since = self.context.time.now
+            if not self.context.timers.is_set(self.log_change):
+                self.context.log.warning(
                     "Isolated: no other member is alive; looking for %d",
-                    self._search.sought,
+                    self.search.sought,
                 )
-                self._context.call_later(LOG_INTERVAL, self.log_change)
+                self.context.call_later(LOG_INTERVAL, self.log_change)
             return
         if self._isolated_since is not None:
-            self._context.log.info(
-                "No longer isolated, after %.0f s", self._context.time.now - self._isolated_since
+            self.context.log.info(
+                "No longer isolated, after %.0f s", self.context.time.now - self._isolated_since
             )
             self._isolated_since = None
-            self._context.timers.cancel_call(self.log_change)
-
-    def _decide(self) -> Trust:
-        contact = self._contact
-        standing = self._contact.standing
-        if self._leaving.stage is not _ALIVE:
-            return Trust.LEFT
-        # The first test only saves a call in the usual case.
-        is_alone = self._table.present <= 1 and not self._table.anyone_else
-        # No member is failed or lost, so a list of only this node is right, unless it still has a
-        # cluster to join.
-        if is_alone and not self._search.sought:
-            is_waiting = self._is_meant_to_join and not standing.has_met
-            return Trust.JOINING if is_waiting else Trust.TRUSTED
-        # An unsettled join only prolongs JOINING. A later dispute or vote does not bring it back.
-        if standing is _JOINING or (self._reported_trust is _STILL_JOINING and self._is_meeting()):
-            return Trust.JOINING
-        if is_alone:
-            return Trust.ISOLATED
-        # Others are listed as alive, but those with a doubtful verdict may be alive too. Once
-        # somebody answers, the list is being corrected.
-        if contact.doubtful or standing is _CUT_OFF:
-            return Trust.ISOLATED if contact.is_lost else Trust.RECOVERING
-        return Trust.FETCHING if self._awaited_services else Trust.TRUSTED
+            self.context.timers.cancel_call(self.log_change)
 
     def _is_meeting(self) -> bool:
         """Whether a join is unsettled: more answers may come, or a name or member is disputed."""
         # This node is a clone of n1, and finds n1 at another address. It must not act as n1 while
         # it pings that namesake, or while the members vote on which of the two keeps the name.
-        is_name_in_doubt = self._conflicts.is_pinging_namesake or self._name_conflicts.is_voting
+        is_name_in_doubt = self._conflicts.is_pinging_namesake or self.name_conflicts.is_voting
         # This node has joined n0 and n1. n1 has just woken up and lists n2 as alive; n0 does not.
         is_list_in_doubt = self._disputes.open_about_present > 0
         return self._contact.standing is Standing.MEETING or is_name_in_doubt or is_list_in_doubt

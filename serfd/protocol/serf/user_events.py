@@ -7,6 +7,7 @@ paces the events of the node's owner.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
 from serfd.base.errors import CommandError, WireError
@@ -14,13 +15,13 @@ from serfd.base.limits import Bucket
 from serfd.base.text import shown
 from serfd.events import UserEvent
 from serfd.protocol.context import Context
-from serfd.protocol.effects import Address, Command, Emit, Finish
+from serfd.protocol.effects import Address, Command, Emit
 from serfd.protocol.gossip.member_table import MemberTable
 from serfd.protocol.gossip.memberlist import Memberlist
 from serfd.protocol.gossip.outbox import Outbox
 from serfd.protocol.serf.choices import opened
 from serfd.protocol.serf.coalesce import UserCoalescer
-from serfd.protocol.serf.doorman import Doorman
+from serfd.protocol.serf.event_filter import EventFilter
 from serfd.protocol.serf.event_order import HELD_MAX, EventOrder
 from serfd.protocol.serf.handled import (
     DIGESTS_MAX,
@@ -77,7 +78,7 @@ class EventReceiver:
         """`memberlist` exchanges states, which contain events."""
         self._context = context
         self._memberlist = memberlist
-        self.doorman = Doorman(context, memberlist)
+        self.doorman = EventFilter(context, memberlist)
         self._order = EventOrder(gave_up=self.gave_up)
         context.sizes.add("Lamport times of missing events", self._order.held_times, HELD_MAX)
         self._coalescer = UserCoalescer(coalesce_period, quiescent_period)
@@ -157,7 +158,6 @@ class EventReceiver:
     def start_at(self, ltime: int) -> None:
         """Wait for no event before `ltime`."""
         self._deliver(self._order.start_after(ltime - 1))
-        self._watch_missing()
 
     def ignore(self, event: UserEvent) -> None:
         """Regard an event as seen, without emitting it."""
@@ -246,7 +246,6 @@ class EventReceiver:
                 self._order.wait_for(previous)
         # An event that was handled before a restart still closes its gap in the order.
         self._deliver(self._order.take(event, has_more=is_fetched))
-        self._watch_missing()
         return is_new
 
     def gossiped(self, message: UserEventMessage, source: Address, members: Members) -> bool:
@@ -273,7 +272,7 @@ class EventReceiver:
         """Wait no longer for the first state after a restart: it is merged, or does not come."""
         self.is_behind = False
         self._order.is_paused = False
-        self._release()
+        self._deliver(self._order.release())
 
     def rejoin_over(self) -> None:
         """No former member is left to try."""
@@ -294,7 +293,7 @@ class EventReceiver:
         further exchanges, the last members would get them only after a minute. Not all at once: at
         first, many members still see those from the other side as failed.
         """
-        self._release()
+        self._deliver(self._order.release())
         if late:
             self._pass_on_exchanges_left = PASSED_ON
         # Exchanges that end together would use up the passes for a single further one.
@@ -305,15 +304,10 @@ class EventReceiver:
             self._pass_on_exchanges_left -= 1
             self._memberlist.state_requests.ask_any_soon(with_another=True)
 
-    def _release(self) -> None:
-        self._deliver(self._order.release())
-        self._watch_missing()
-
     def _missing_overdue(self) -> None:
         """An event is missing for too long: ask a member for it, or give it up in the end."""
         if self._members_asked >= ASKED_MAX:
             self._deliver(self._order.give_up(self._asked_up_to))
-            self._watch_missing()
             return
         # A state has all recent events, so these requests also cover every gap before the newest
         # event that is held now. Those gaps are given up together.
@@ -371,17 +365,17 @@ class EventReceiver:
         if self._watched_gap == missing:
             return
         self._watched_gap = missing
-        if self._watched_gap is None:
+        if missing is None:
             self._context.timers.cancel_call(self._missing_overdue)
             self._members_asked = 0
-        elif self._members_asked and self._watched_gap <= self._asked_up_to:
+        elif self._members_asked and missing <= self._asked_up_to:
             pass  # Members were asked for it together with the one before.
         else:
             self._members_asked = 0
             self._context.call_later(MISSING_WAIT, self._missing_overdue)
 
     def _deliver(self, events: list[UserEvent]) -> None:
-        """Emit events, or hold them back in order to coalesce them."""
+        """Emit or coalesce the events that `_order` has released, and watch its next gap."""
         for event in events:
             digest = event_digest(event)
             is_fetched = self._in_order.pop(digest, False)
@@ -403,6 +397,7 @@ class EventReceiver:
                     self._emit_coalesced()
                 self.handled.add(digest, at=self._context.time.now)
                 self._context.effects.append(Emit(event))
+        self._watch_missing()
 
 
 def event_digest(event: UserEvent) -> bytes:
@@ -425,6 +420,7 @@ class _Waiting(NamedTuple):
     sent: Callable[[int], None] | None
 
 
+@dataclass(eq=False, repr=False)
 class EventSender:
     """Sends user events of this node's owner, no faster than the cluster can spread them.
 
@@ -432,27 +428,19 @@ class EventSender:
     without waiting outruns itself: of a thousand events, HashiCorp's Serf loses half.
     """
 
-    def __init__(
-        self,
-        context: Context,
-        receiver: EventReceiver,
-        outbox: Outbox,
-        table: MemberTable,
-        *,
-        size_limit: int,
-        waiting_max: int = WAITING_MAX,
-    ) -> None:
-        """`size_limit`: bytes of an event, before and after encoding."""
-        self._context = context
-        self._receiver = receiver
-        self._outbox = outbox
-        self._table = table
-        self._size_limit = size_limit
-        self._waiting_max = waiting_max
+    context: Context
+    receiver: EventReceiver
+    outbox: Outbox
+    table: MemberTable
+    _: KW_ONLY
+    size_limit: int
+    """Bytes of an event, before and after encoding."""
+
+    def __post_init__(self) -> None:
         self._waiting: deque[_Waiting] = deque()
         self._last_digest = b""
         """That of the last event that this process has sent."""
-        context.sizes.add("waiting events of this node", self._waiting, waiting_max)
+        self.context.sizes.add("waiting events of this node", self._waiting, WAITING_MAX)
 
     def send(
         self,
@@ -466,7 +454,7 @@ class EventSender:
         command: Command[None] = Command(f"event {name}")
         error = self.why_refused(name, payload, coalesce=coalesce)
         if error:
-            self._context.effects.append(Finish(command, CommandError(error)))
+            self.context.finish(command, CommandError(error))
         else:
             self._waiting.append(_Waiting(command, name, payload, coalesce, sent))
             self.send_waiting()
@@ -474,43 +462,40 @@ class EventSender:
 
     def why_refused(self, name: str, payload: bytes, *, coalesce: bool) -> str:
         """Return why `send` would refuse an event now; empty if it would not."""
-        limit = self._size_limit
+        limit = self.size_limit
         if len(as_bytes(name)) + len(payload) > limit:
             return f"user event exceeds configured limit of {limit} bytes before encoding"
-        message = UserEventMessage(self._receiver.clock.time, name, payload, coalesce)
+        message = UserEventMessage(self.receiver.clock.time, name, payload, coalesce)
         if len(encode(message)) > limit:
             return f"encoded user event exceeds configured limit of {limit} bytes after encoding"
-        if len(self._waiting) >= self._waiting_max:
-            count = self._waiting_max
-            return f"event queue is full: {count} events wait to be sent; try again later"
+        if len(self._waiting) >= WAITING_MAX:
+            return f"event queue is full: {WAITING_MAX} events wait to be sent; try again later"
         return ""
 
     def send_waiting(self) -> None:
         """Send waiting events while there is room for them in the outbox."""
         if not self._waiting:
             return
-        queued = self._outbox.events_waiting
+        queued = self.outbox.events_waiting
         while self._waiting and queued < QUEUED_MAX:
             command, name, payload, coalesce, sent = self._waiting.popleft()
-            ltime = self._receiver.clock.time
+            ltime = self.receiver.clock.time
             # The clock may have advanced while the event waited, which makes the message longer.
             link = link_to(self._last_digest, ltime) if self._last_digest else b""
             encoded = encode(UserEventMessage(ltime, name, payload, coalesce, link))
-            fits = self._outbox.message_max
+            fits = self.outbox.message_max
             if len(encoded) > fits:
                 encoded = encode(UserEventMessage(ltime, name, payload, coalesce))
             if len(encoded) > fits:
                 error = f"encoded user event exceeds limit of {fits} bytes after encoding"
-                self._context.effects.append(
-                    Finish(command, CommandError(f"{error}: it fits no packet"))
-                )
+                self.context.finish(command, CommandError(f"{error}: it fits no packet"))
                 continue
             event = opened(ltime, name, payload, coalesce=coalesce)
             self._last_digest = event_digest(event)
-            self._receiver.heard(event)
+            self.receiver.heard(event)
             # A lone node does not keep events for members that join later.
-            if self._table.anyone_else:
-                self._outbox.add_event(encoded)
+            if self.table.anyone_else:
+                self.outbox.add_event(encoded)
                 queued += 1
-            self._context.notify(sent, ltime)
-            self._context.effects.append(Finish(command, None))
+            self.context.notify(sent, ltime)
+            self.context.finish(command, None)

@@ -51,11 +51,6 @@ class PacketCodec:
     def __init__(self, envelope: Envelope) -> None:
         self._envelope = envelope
 
-    @property
-    def overhead(self) -> int:
-        """Bytes to keep free in each packet for label and encryption (spec/gossip 8.1, 8.3)."""
-        return self._envelope.overhead
-
     def open(self, data: bytes) -> tuple[list[Message], list[WireError]]:
         """Return the messages in a packet, in order, and the faults of its other parts.
 

@@ -17,11 +17,10 @@ NONCE_SIZE = 12
 _TAG_SIZE = 16
 _BLOCK = 16
 
-_PADDED = 0
-"""The version for peers with memberlist protocol 1: plaintexts are padded to full blocks."""
 _UNPADDED = 1
-"""The version that every Serf agent sends."""
-_VERSION_BYTES = (bytes((_PADDED,)), bytes((_UNPADDED,)))
+"""The version that every Serf agent sends. Peers with memberlist protocol 1 send version 0, whose
+plaintexts are padded to full blocks."""
+_VERSION_BYTE = bytes((_UNPADDED,))
 
 SEALING_OVERHEAD = 1 + NONCE_SIZE + _TAG_SIZE
 """Bytes that encryption adds, without padding."""
@@ -103,7 +102,6 @@ class Keyring:
         *,
         associated: bytes,
         nonce: bytes,
-        version: int = _UNPADDED,
         key: bytes | None = None,
     ) -> bytes:
         """Encrypt, with the primary or with `key`. Return version byte, nonce, ciphertext and tag.
@@ -112,12 +110,8 @@ class Keyring:
         """
         assert plaintext, "peers cannot read an empty plaintext (spec/gossip 3.4)"
         assert len(nonce) == NONCE_SIZE
-        assert version in (_PADDED, _UNPADDED)
         cipher = self._ciphers[key] if key else next(iter(self._ciphers.values()))
-        if version == _PADDED:
-            padding = _BLOCK - len(plaintext) % _BLOCK
-            plaintext += bytes((padding,)) * padding
-        return _VERSION_BYTES[version] + nonce + cipher.encrypt(nonce, plaintext, associated)
+        return _VERSION_BYTE + nonce + cipher.encrypt(nonce, plaintext, associated)
 
     def open(self, sealed: bytes, *, associated: bytes) -> bytes:
         """Decrypt with the first key that fits.

@@ -299,15 +299,19 @@ def _user_length(fields: Fields, what: str, key: bytes) -> int:
 
 # How each message is written. The fields are in the order of the named tuple.
 
+_SOURCE = (
+    Field("SourceAddr", raw, IfEmpty.OMITTED),
+    Field("SourcePort", u16, IfEmpty.OMITTED),
+    Field("SourceNode", _name, IfEmpty.OMITTED),
+)
+_ACCUSATION = (Field("Incarnation", u32), Field("Node", _name), Field("From", _name))
 _PING = Form(
     PING,
     "ping",
     Ping,
     Field("SeqNo", u32),
     Field("Node", _name),
-    Field("SourceAddr", raw, IfEmpty.OMITTED),
-    Field("SourcePort", u16, IfEmpty.OMITTED),
-    Field("SourceNode", _name, IfEmpty.OMITTED),
+    *_SOURCE,
     Field("Ballot", raw, IfEmpty.OMITTED),
     Field("Watch", raw, IfEmpty.OMITTED),
     Field("Fetch", raw, IfEmpty.OMITTED),
@@ -324,21 +328,11 @@ _INDIRECT_PING = Form(
     Field("Port", u16),
     Field("Node", _name),
     Field("Nack", boolean),
-    Field("SourceAddr", raw, IfEmpty.OMITTED),
-    Field("SourcePort", u16, IfEmpty.OMITTED),
-    Field("SourceNode", _name, IfEmpty.OMITTED),
+    *_SOURCE,
 )
 _ACK = Form(ACK, "ack", Ack, Field("SeqNo", u32), Field("Payload", raw, IfEmpty.NIL))
 _NACK = Form(NACK, "nack", Nack, Field("SeqNo", u32))
-_SUSPECT = Form(
-    SUSPECT,
-    "suspect",
-    Suspect,
-    Field("Incarnation", u32),
-    Field("Node", _name),
-    Field("From", _name),
-    repeats=True,
-)
+_SUSPECT = Form(SUSPECT, "suspect", Suspect, *_ACCUSATION, repeats=True)
 _ALIVE = Form(
     ALIVE,
     "alive",
@@ -351,15 +345,7 @@ _ALIVE = Form(
     Field("Vsn", _shared),
     repeats=True,
 )
-_DEAD = Form(
-    DEAD,
-    "dead",
-    Dead,
-    Field("Incarnation", u32),
-    Field("Node", _name),
-    Field("From", _name),
-    repeats=True,
-)
+_DEAD = Form(DEAD, "dead", Dead, *_ACCUSATION, repeats=True)
 _STREAM_ERROR = Form(ERR, "err", StreamError, Field("Error", string))
 _PUSH_PULL = Form(
     PUSH_PULL,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.protocol.serf.doorman import Doorman
+from serfd.protocol.serf.event_filter import EventFilter
 from tests.plugin_host.once.choice_stories import ChosenOrderStory
 
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4)]
@@ -19,6 +19,6 @@ def test_the_invariants_hold(seed):
 
 @pytest.mark.slow
 def test_the_judge_notices_a_call_by_a_member_that_was_not_chosen(monkeypatch):
-    monkeypatch.setattr(Doorman, "admits", lambda *_: True)
+    monkeypatch.setattr(EventFilter, "admits", lambda *_: True)
     violations = (violation for seed in range(1, 9) for violation in ChosenOrderStory(seed).play())
     assert "unchosen_calls" in (violation.judge for violation in violations)

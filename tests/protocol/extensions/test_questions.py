@@ -63,4 +63,4 @@ def test_a_strangers_question_is_ignored_and_an_invalid_one_dropped(sides, sende
     ping = Ping(1, "n1", asker.process.addr, asker.process.address.port, sender, question=field)
     asked.process.node.packet_received(asked.cluster.now, encode(ping), asker.process.address)
     asked.call("ask", "p", Question("nobody", b""))
-    assert (asked.questions, asked.process.machine.dropped) == ([], dropped)
+    assert (asked.questions, asked.process.machine.symptoms.dropped) == ([], dropped)

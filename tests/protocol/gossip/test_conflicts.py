@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.protocol.gossip.conflicts import CONFLICTS_MAX, NAMESAKE_PINGS, REST
+from serfd.protocol.gossip.conflicts import CLAIM_BACKOFF, CONFLICTS_MAX, NAMESAKE_PINGS
 from serfd.protocol.wire.swim_messages import (
     Ack,
     Alive,
@@ -184,7 +184,7 @@ def test_after_a_refused_claim_the_holder_is_not_pinged_again_for_a_while() -> N
     for _ in range(100):
         one.hear(OneNode.alive("n2", addr=THERE))
     assert one.take(Ping) == []
-    one.run_until(REST + 1.0, answering=["n2", "n3"])
+    one.run_until(CLAIM_BACKOFF + 1.0, answering=["n2", "n3"])
     one.sent.clear()
     one.hear(OneNode.alive("n2", addr=THERE))
     assert [to for to, _ in one.take(Ping)] == ["n2", "n99"]

@@ -12,7 +12,7 @@ def test_garbage_is_dropped_counted_and_logged_with_its_source(
     one = OneNode("n2")
     before = one.node.members()
     one.hear_bytes(data, source="n9")
-    assert one.node.memberlist.dropped == 1
+    assert one.node.memberlist.symptoms.dropped == 1
     assert "10.0.0.9:7946" in caplog.text
     assert one.node.members() == before
 
@@ -21,7 +21,7 @@ def test_a_flood_of_garbage_does_not_flood_the_log(caplog: pytest.LogCaptureFixt
     one = OneNode()
     for _ in range(1000):
         one.hear_bytes(b"\x63")
-    assert one.node.memberlist.dropped == 1000
+    assert one.node.memberlist.symptoms.dropped == 1000
     assert len(caplog.records) == 1
     one.now = 2.0
     one.hear_bytes(b"\x63")

@@ -14,7 +14,7 @@ from serfd.protocol.gossip.incarnations import (
     STEP_BURST,
     STEP_MAX,
     STEP_RATE,
-    Reach,
+    IncarnationLimits,
     after,
 )
 from serfd.protocol.gossip.peer import State
@@ -53,7 +53,7 @@ from tests.one_node import OneNode
 def test_an_incarnation_may_jump_up_to_a_limit_and_above_it_in_steps(
     held: int | None, incarnation: int, is_believed: bool
 ) -> None:
-    assert (Reach().alive("n3", incarnation, held, 0.0) is None) is is_believed
+    assert (IncarnationLimits().alive("n3", incarnation, held, 0.0) is None) is is_believed
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_an_incarnation_may_jump_up_to_a_limit_and_above_it_in_steps(
 def test_above_the_limit_only_a_known_incarnation_can_be_accused(
     held: int, incarnation: int, is_believed: bool
 ) -> None:
-    assert (Reach().accusation(incarnation, held) is None) is is_believed
+    assert (IncarnationLimits().accusation(incarnation, held) is None) is is_believed
 
 
 @pytest.mark.parametrize(
@@ -84,11 +84,11 @@ def test_above_the_limit_only_a_known_incarnation_can_be_accused(
 def test_a_node_answers_only_rumours_whose_answer_others_believe(
     own: int, incarnation: int, is_answered: bool
 ) -> None:
-    assert (Reach().about_self(incarnation, own, 0.0) is None) is is_answered
+    assert (IncarnationLimits().about_self(incarnation, own, 0.0) is None) is is_answered
 
 
 def test_above_the_limit_each_member_has_few_steps_a_second() -> None:
-    reach = Reach()
+    reach = IncarnationLimits()
     held = LEAP_MAX
     while reach.alive("n3", held + STEP_MAX, held, 0.0) is None:
         held += STEP_MAX
@@ -99,7 +99,7 @@ def test_above_the_limit_each_member_has_few_steps_a_second() -> None:
 
 
 def test_others_believe_more_steps_than_a_node_takes() -> None:
-    reach = Reach()
+    reach = IncarnationLimits()
     answers = 0
     while reach.about_self(LEAP_MAX, LEAP_MAX, 0.0) is None:
         answers += 1
@@ -146,7 +146,7 @@ def test_a_rumour_with_an_absurd_incarnation_is_neither_believed_nor_passed_on(
             one.hear(message, source="n4")
     assert member(one, "n3") == (State.ALIVE, 1)
     assert not has_gossip_about(one, "n3")
-    assert one.node.memberlist.dropped == 4
+    assert one.node.memberlist.symptoms.dropped == 4
 
 
 @pytest.mark.parametrize("incarnation", ABSURD)

@@ -11,7 +11,7 @@ from serfd.protocol.effects import SendPacket
 from serfd.protocol.gossip.broadcast_queue import TRACKED_MAX
 from serfd.protocol.gossip.flood import RELAYED_MAX
 from serfd.protocol.gossip.member_table import MemberTable
-from serfd.protocol.gossip.outbox import MESSAGES_MAX, RUMOURS_MAX, Outbox, OutboxTopic
+from serfd.protocol.gossip.outbox import MESSAGES_MAX, Outbox, OutboxTopic
 from serfd.protocol.gossip.peer import Peer
 from serfd.protocol.wire.packet import PARTS_MAX
 from serfd.protocol.wire.swim_messages import Ack, Alive, Suspect, User, encode
@@ -87,7 +87,6 @@ def outbox(
     *names: str,
     owner: Owner | None = None,
     seal_overhead: int = 0,
-    rumours_max: int = RUMOURS_MAX,
     context: Context | None = None,
 ) -> Outbox:
     """The outbox of a node that knows these members."""
@@ -107,13 +106,13 @@ def outbox(
         delegate=owner or Owner(),
         gossip_due=lambda: None,
         flood_due=lambda: None,
-        rumours_max=rumours_max,
     )
 
 
-def test_the_number_of_waiting_rumours_and_messages_is_limited() -> None:
+def test_the_number_of_waiting_rumours_and_messages_is_limited(monkeypatch) -> None:
+    monkeypatch.setattr("serfd.protocol.gossip.outbox.RUMOURS_MAX", 500)
     context = new_context()
-    box = outbox("n2", rumours_max=500, context=context)
+    box = outbox("n2", context=context)
     for number in range(MESSAGES_MAX + 1000):
         box.add_rumour(b"rumour", f"x{number}")
         for topic in OutboxTopic:
@@ -233,9 +232,10 @@ def test_a_handle_that_nobody_waits_for_is_not_reported() -> None:
     assert owner.over == []
 
 
-def test_a_handle_is_over_but_not_in_time_if_its_message_is_dropped() -> None:
+def test_a_handle_is_over_but_not_in_time_if_its_message_is_dropped(monkeypatch) -> None:
+    monkeypatch.setattr("serfd.protocol.gossip.outbox.RUMOURS_MAX", 1)
     owner = Owner()
-    box = outbox("n2", owner=owner, rumours_max=1)
+    box = outbox("n2", owner=owner)
     box.add_rumour(b"a", "n1", "handle")
     box.await_broadcast("handle")
     box.add_rumour(b"longer", "n2")

@@ -254,7 +254,7 @@ def test_indirect_pings_are_limited_for_all_hosts_together() -> None:
         for _ in range(300):
             one.hear(ask, source=f"n{asker}")
     assert len(one.take(Ping)) == prober.RELAYS_MAX
-    assert one.node.memberlist.dropped == 6 * 300 - prober.RELAYS_MAX
+    assert one.node.memberlist.symptoms.dropped == 6 * 300 - prober.RELAYS_MAX
     one.run_until(0.51)
     one.hear(ask)
     assert len(one.take(Ping)) == 1

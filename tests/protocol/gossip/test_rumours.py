@@ -43,7 +43,7 @@ def test_a_rumour_with_too_long_a_name_is_neither_kept_nor_passed_on(
     one.run_until(20.0)
     assert set(one.statuses()) == {"n1", "n2", "n3", "n4"}
     assert all(len(encode(m)) < 1000 for _, m in one.sent)
-    assert one.node.memberlist.dropped == 1000
+    assert one.node.memberlist.symptoms.dropped == 1000
     (line,) = [r.getMessage() for r in caplog.records if "Dropped" in r.getMessage()]
     assert line.endswith("its name has 65400 bytes, at most 255 are possible")
 

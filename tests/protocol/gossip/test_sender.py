@@ -14,7 +14,7 @@ def test_a_packet_longer_than_any_datagram_is_counted_and_logged_instead_of_sent
     one = OneNode("n2")
     one.sent.clear()
     for size in (sender.DATAGRAM_MAX - 1, sender.DATAGRAM_MAX, 150_000):
-        one.node.memberlist.send_user(bytes(size), address("n2"))
+        one.node.memberlist.sender.send_user(bytes(size), address("n2"))
     assert [len(e.data) for e in one.node.take_effects() if isinstance(e, SendPacket)] == [
         sender.DATAGRAM_MAX
     ]

@@ -93,8 +93,10 @@ def test_a_stream_without_a_place_gives_none_back() -> None:
     assert len(places) == 0
 
 
-def test_bytes_are_limited_for_all_hosts_together_and_for_each_host() -> None:
-    held = HeldBytes(held_max=3 * SMALL, held_share=2 * SMALL)
+def test_bytes_are_limited_for_all_hosts_together_and_for_each_host(monkeypatch) -> None:
+    monkeypatch.setattr("serfd.protocol.gossip.stream_limits.HELD_MAX", 3 * SMALL)
+    monkeypatch.setattr("serfd.protocol.gossip.stream_limits.HELD_SHARE", 2 * SMALL)
+    held = HeldBytes()
     held.change("a", 2 * SMALL)
     assert held.refusal("a", 2 * SMALL) is None
     held.change("a", 1)
@@ -116,10 +118,12 @@ class Stream:
 
 
 @pytest.mark.parametrize("greedy", [["10.0.0.7"], ["fd00::7", "fd00::8", "fd00::9"]])
-def test_a_stream_of_the_network_that_holds_most_gives_way(greedy: list[str]) -> None:
+def test_a_stream_of_the_network_that_holds_most_gives_way(monkeypatch, greedy: list[str]) -> None:
+    monkeypatch.setattr("serfd.protocol.gossip.stream_limits.HELD_MAX", 4 * SMALL)
+    monkeypatch.setattr("serfd.protocol.gossip.stream_limits.HELD_SHARE", 4 * SMALL)
     streams = [Stream(Address(host, 9), 3 * SMALL // len(greedy)) for host in greedy]
     honest = Stream(Address("10.0.0.2", 9), 2 * SMALL)
-    held = HeldBytes(held_max=4 * SMALL, held_share=4 * SMALL)
+    held = HeldBytes()
     for stream in (*streams, honest):
         held.change(stream.peer.host, stream.held)
     assert held.refusal("10.0.0.2", honest.held) is not None
@@ -184,7 +188,7 @@ def test_silent_streams_of_many_hosts_keep_no_host_out() -> None:
         one.node.stream_opened(0.0, address(f"n{2 + number % 100}"))
     one.run_until(SILENT)
     assert one.accept(encode_push_pull([], b"", join=True), source="n200") != []
-    assert one.node.memberlist.dropped == 1
+    assert one.node.memberlist.symptoms.dropped == 1
     # A host that opens as many streams as it can leaves places for others.
     many = OneNode()
     for _ in range(ACCEPTED_MAX):

@@ -227,8 +227,9 @@ def test_a_coordinate_outside_of_the_space_is_reset() -> None:
     assert own.update("peer", at(0.01), 0.02) is None
 
 
-def test_of_too_many_members_the_one_probed_first_is_forgotten() -> None:
-    own = CoordinateClient("own", Random(1), members_max=3)
+def test_of_too_many_members_the_one_probed_first_is_forgotten(monkeypatch) -> None:
+    monkeypatch.setattr("serfd.protocol.serf.coordinates.MEMBERS_MAX", 3)
+    own = CoordinateClient("own", Random(1))
     for name in "abcd":
         own.update(name, at(0.01), 0.02)
     assert [name for name in "abcd" if own.get(name)] == ["b", "c", "d"]

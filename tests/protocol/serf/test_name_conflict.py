@@ -147,7 +147,7 @@ def contested(**settings: Any) -> tuple[OneNode, list[QueryMessage]]:
     """A node whose name was contested twice in a moment, and the queries that it sent."""
     one = OneNode("n2", "n3", **settings)
     for _ in range(2):
-        one.node.layer.name_contested(OneNode.alive("n9", node="n1"))
+        one.node.layer.name_contested()
     one.run_until(0.001)
     return one, one.gossiped(QueryMessage)
 
@@ -183,7 +183,7 @@ def test_a_node_goes_on_if_the_majority_knows_it_and_may_ask_again() -> None:
     one, [asked] = contested()
     assert hold_vote(one, asked, n2=OWN, n3=OWN) == []
     one.sent.clear()
-    one.node.layer.name_contested(OneNode.alive("n9", node="n1"))
+    one.node.layer.name_contested()
     one.run_until(one.now + 0.001)
     assert one.gossiped(QueryMessage) != []
 

@@ -126,8 +126,9 @@ def test_names_of_serfs_own_queries_are_refused(
         check_name(name, payload)
 
 
-def test_answers_are_limited() -> None:
-    asked = OpenQuery(7, EVERYBODY, {"n1", "n2", "n3"}, answers_max=2)
+def test_answers_are_limited(monkeypatch) -> None:
+    monkeypatch.setattr("serfd.protocol.serf.query_values.ANSWERS_MAX", 2)
+    asked = OpenQuery(7, EVERYBODY, {"n1", "n2", "n3"})
     taken = [asked.take(response(name)) is not None for name in ("n1", "n2", "n3")]
     assert taken == [True, True, False]
     assert asked.done.responses == 2

@@ -128,16 +128,17 @@ def test_a_member_that_left_is_not_tried(*, prune: bool) -> None:
     assert tried(one, 300.0) == []
 
 
-def small_search(lost_max: int) -> tuple[OneNode, search.Search]:
-    """A node, and a search with few places in the place of its own."""
+def separate_search() -> tuple[OneNode, search.Search]:
+    """A node, and a search in the place of its own."""
     one = OneNode(reconnect_interval=Seconds(10.0))
     layer = one.node.layer
-    few = search.Search(new_context(), Config(), layer.members, layer.memberlist, lost_max=lost_max)
+    few = search.Search(new_context(), Config(), layer.members, layer.memberlist)
     return one, few
 
 
-def test_of_too_many_lost_members_the_one_sought_for_longest_is_given_up() -> None:
-    one, few = small_search(lost_max=3)
+def test_of_too_many_lost_members_the_one_sought_for_longest_is_given_up(monkeypatch) -> None:
+    monkeypatch.setattr("serfd.protocol.serf.search.LOST_MAX", 3)
+    one, few = separate_search()
     for name in ("n2", "n3", "n4", "n2", "n5"):
         few.seek(name, address(name))
     assert few.sought == 3

@@ -23,16 +23,16 @@ def test_a_round_trip_moves_this_node_and_teaches_the_members_coordinate() -> No
     trips, metrics = measuring()
     other = ORIGIN._replace(height=0.001)
     trips.measured(PEER, 0.1, encode(other))
-    assert trips.coordinate("n2") == other
-    own = trips.coordinate("n1")
+    assert trips.coordinates.get("n2") == other
+    own = trips.coordinates.get("n1")
     assert own is not None
     assert own != ORIGIN
     assert decode(trips.ack_payload()) == own
     moved = metrics.samples["serf.coordinate.adjustment-ms"]
     assert (moved.count, moved.last) == (1, 1e3 * distance(ORIGIN, own))
     assert "serf.coordinate.zero-rtt" not in metrics.counters
-    trips.forget("n2")
-    assert trips.coordinate("n2") is None
+    trips.coordinates.forget("n2")
+    assert trips.coordinates.get("n2") is None
 
 
 def test_a_round_trip_of_no_time_is_counted() -> None:
@@ -48,7 +48,7 @@ def test_an_implausible_coordinate_is_rejected(caplog: pytest.LogCaptureFixture)
     assert metrics.counters == {"serf.coordinate.rejected": 1}
     assert metrics.samples == {}
     assert "Rejected coordinate from n2: coordinate is invalid" in caplog.text
-    assert (trips.coordinate("n1"), trips.coordinate("n2")) == (ORIGIN, None)
+    assert (trips.coordinates.get("n1"), trips.coordinates.get("n2")) == (ORIGIN, None)
 
 
 def test_a_malformed_coordinate_is_logged(caplog: pytest.LogCaptureFixture) -> None:
@@ -61,16 +61,16 @@ def test_a_malformed_coordinate_is_logged(caplog: pytest.LogCaptureFixture) -> N
 def test_a_member_without_a_coordinate_teaches_nothing(caplog: pytest.LogCaptureFixture) -> None:
     trips, metrics = measuring()
     trips.measured(PEER, 0.1, b"")
-    assert trips.coordinate("n1") == ORIGIN
+    assert trips.coordinates.get("n1") == ORIGIN
     assert (metrics.counters, metrics.samples, caplog.text) == ({}, {}, "")
 
 
 def test_resets_are_counted() -> None:
     trips, _ = measuring()
-    assert trips.resets == 0
+    assert trips.coordinates.resets == 0
     liar = ORIGIN._replace(vec=(1e-5, *ORIGIN.vec[1:]), height=20_000.0, adjustment=-20_000.0)
     trips.measured(PEER, 10.0, encode(liar))
-    assert trips.resets == 1
+    assert trips.coordinates.resets == 1
 
 
 # In a node.

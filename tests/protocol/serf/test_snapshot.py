@@ -160,13 +160,14 @@ def test_a_file_of_garbage_does_not_fill_the_log() -> None:
     assert remembered.warnings[-1] == f"{100_000 - WARNINGS_MAX} more broken snapshot lines"
 
 
-def test_members_are_limited() -> None:
+def test_members_are_limited(monkeypatch) -> None:
+    monkeypatch.setattr("serfd.protocol.serf.snapshot.MEMBERS_MAX", 2)
     lines = [f"alive: n{number} 10.0.0.{number}:1" for number in (1, 2, 3)]
     lines.append("alive: n1 10.0.0.9:1")
-    remembered = replay(lines, rejoin_after_leave=False, members_max=2)
+    remembered = replay(lines, rejoin_after_leave=False)
     assert remembered.nodes == {"n1": "10.0.0.9:1", "n2": "10.0.0.2:1"}
     assert remembered.warnings == ["More than 2 nodes in the snapshot: alive: n3 10.0.0.3:1"]
-    written = Snapshot(remembered, rejoin_after_leave=False, members_max=2)
+    written = Snapshot(remembered, rejoin_after_leave=False)
     assert written.member_joined("n3", "10.0.0.3:1") == []
     assert written.member_joined("n2", "10.0.0.8:1") == ["alive: n2 10.0.0.8:1"]
 
@@ -208,12 +209,13 @@ def test_a_failed_member_is_remembered_until_it_is_back_or_is_leaving_or_left() 
     assert again([*lines, "leave"]).lost == {}
 
 
-def test_of_too_many_failed_members_those_that_failed_first_are_forgotten() -> None:
-    written = Snapshot(NOTHING, rejoin_after_leave=False, lost_max=2)
+def test_of_too_many_failed_members_those_that_failed_first_are_forgotten(monkeypatch) -> None:
+    monkeypatch.setattr("serfd.protocol.serf.snapshot.LOST_MAX", 2)
+    written = Snapshot(NOTHING, rejoin_after_leave=False)
     lines: list[str] = []
     for name in ("n1", "n2", "n3"):
         lines += written.member_joined(name, "10.0.0.1:1") + written.member_failed(name)
-    assert list(replay(lines, rejoin_after_leave=False, lost_max=2).lost) == ["n2", "n3"]
+    assert list(replay(lines, rejoin_after_leave=False).lost) == ["n2", "n3"]
     assert list(again(written.compacted()).lost) == ["n2", "n3"]
 
 

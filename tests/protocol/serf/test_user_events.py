@@ -69,8 +69,9 @@ def test_events_of_one_time_are_released_together() -> None:
     assert events.take(event(1)) == [event(1), event(2, "b"), event(2, "c")]
 
 
-def test_events_that_are_held_back_are_limited() -> None:
-    events = EventOrder(held_max=3)
+def test_events_that_are_held_back_are_limited(monkeypatch) -> None:
+    monkeypatch.setattr("serfd.protocol.serf.event_order.HELD_MAX", 3)
+    events = EventOrder()
     events.start_after(0)
     assert events.take(event(5)) == events.take(event(7)) == []
     assert [e.ltime for e in events.take(event(6))] == [5, 6, 7]
@@ -332,14 +333,15 @@ def test_a_burst_waits_for_room_and_is_sent_completely() -> None:
     assert one.results() == [None] * (300 - QUEUED_MAX)
 
 
-def test_of_a_burst_that_is_too_long_events_are_refused() -> None:
+def test_of_a_burst_that_is_too_long_events_are_refused(monkeypatch) -> None:
+    monkeypatch.setattr("serfd.protocol.serf.user_events.WAITING_MAX", 10)
     one = OneNode("n2")
     layer = one.node.layer
     context = new_context()
     context.effects = one.effects
     sender = EventSender(
         context, layer.event_receiver, layer.memberlist.outbox, layer.memberlist.table,
-        size_limit=512, waiting_max=10,
+        size_limit=512,
     )  # fmt: skip
     for i in range(QUEUED_MAX + 13):
         sender.send(f"e{i}", b"", coalesce=False)

@@ -91,7 +91,7 @@ def test_messages_that_crash_old_peers_are_never_sent() -> None:
 
 
 def test_the_overhead_is_that_of_the_envelope() -> None:
-    assert PacketCodec(ENVELOPES["everything"]).overhead == 6 + 29
+    assert ENVELOPES["everything"].overhead == 6 + 29
 
 
 def test_packets_are_encrypted_as_soon_as_the_keyring_has_a_key() -> None:

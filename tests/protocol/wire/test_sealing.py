@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from serfd.base.errors import CommandError, WireError
 from serfd.protocol.wire.sealing import SEALING_OVERHEAD, Keyring
+from tests.protocol.wire.old_sealing import seal_padded
 
 A, B, C = b"a" * 16, b"b" * 24, b"c" * 32
 NONCE = b"n" * 12
@@ -21,7 +22,8 @@ def test_a_sealed_message_opens_only_with_the_same_associated_data(
     key: bytes, version: int, size: int
 ) -> None:
     keyring = Keyring([key])
-    sealed = keyring.seal(b"x" * size, associated=b"label", nonce=NONCE, version=version)
+    seal = Keyring.seal if version else seal_padded
+    sealed = seal(keyring, b"x" * size, associated=b"label", nonce=NONCE)
     assert sealed[0] == version
     assert sealed[1:13] == NONCE
     assert keyring.open(sealed, associated=b"label") == b"x" * size
@@ -32,7 +34,7 @@ def test_a_sealed_message_opens_only_with_the_same_associated_data(
 def test_encryption_adds_29_bytes_and_version_0_also_pads_to_16() -> None:
     keyring = Keyring([A])
     assert len(keyring.seal(b"x" * 16, associated=b"", nonce=NONCE)) == 16 + SEALING_OVERHEAD
-    padded = keyring.seal(b"x" * 16, associated=b"", nonce=NONCE, version=0)
+    padded = seal_padded(keyring, b"x" * 16, associated=b"", nonce=NONCE)
     assert len(padded) == 32 + SEALING_OVERHEAD
 
 

@@ -234,7 +234,7 @@ def test_a_probe_that_cannot_be_sent_becomes_indirect_immediately():
             if isinstance(ping, Ping):
                 harness.driver.packet_received(encode(Ack(ping.seq)), PEER)
         is_indirect = any(isinstance(m, IndirectPing) and m.node == "n1" for m in sent)
-    probe = harness.node.memberlist._prober._probe
+    probe = harness.node.memberlist.prober._probe
     assert probe is not None
     assert probe.peer.name == "n1"
     assert harness.reactor.seconds() - probe.started < 0.02

@@ -7,6 +7,7 @@ healthy members when the link is back.
 """
 
 import math
+from dataclasses import KW_ONLY, dataclass
 
 from serfd.protocol.context import Context
 from serfd.protocol.gossip.acks import AwaitedAcks
@@ -22,16 +23,18 @@ ANSWERING_SHARE_MIN = 0.25
 notices the death of the larger one, also if packets are lost."""
 
 
+@dataclass(eq=False, repr=False)
 class Headcount:
     """The latest headcount, which serves all members that are silent at that time."""
 
-    def __init__(
-        self, context: Context, table: MemberTable, *, acks: AwaitedAcks, prober: Prober
-    ) -> None:
-        self._context = context
-        self._table = table
-        self._prober = prober
-        self._pings = acks.open_pings("counted members", COUNTED_MAX, self._acked)
+    context: Context
+    table: MemberTable
+    _: KW_ONLY
+    acks: AwaitedAcks
+    prober: Prober
+
+    def __post_init__(self) -> None:
+        self._pings = self.acks.open_pings("counted members", COUNTED_MAX, self._acked)
         self._began_at = -math.inf
         self._asked = 0
         self.answered: list[Peer] = []
@@ -46,16 +49,16 @@ class Headcount:
 
     def take(self, *, since: float, again_after: float) -> None:
         """Begin a headcount, unless one has begun since then and is at most `again_after` old."""
-        now = self._context.time.now
+        now = self.context.time.now
         if self._began_at >= max(since, now - again_after):
             return
         self._pings.close_all()
-        asked = self._table.choose_alive(COUNTED_MAX, self._context.rng)
+        asked = self.table.choose_alive(COUNTED_MAX, self.context.rng)
         self._began_at = now
         self._asked = len(asked)
         self.answered = []
         for peer in asked:
-            self._prober.ping(self._pings.open(peer), peer.name, peer.address)
+            self.prober.ping(self._pings.open(peer), peer.name, peer.address)
 
     def _acked(self, peer: Peer, ack: Ack) -> None:
         self._pings.close(ack.seq)

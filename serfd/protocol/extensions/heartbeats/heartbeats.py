@@ -278,9 +278,9 @@ class Heartbeats:
     def _choose_watchers(self) -> None:
         """Choose the watchers, and prepare the heartbeats of those that need them."""
         self._must_choose = False
-        self.watchers = watchers = self._best_volunteers(WATCHERS)
+        self.watchers = self._best_volunteers(WATCHERS)
         # The third watcher needs no heartbeats, since the others ask it to ping.
-        heartbeat_receivers = watchers[:WATCHERS_MIN]
+        heartbeat_receivers = self.watchers[:WATCHERS_MIN]
         for peer, volunteer in self._volunteers.items():
             if peer in heartbeat_receivers:
                 # A new watcher must renew its offer at once: it may have no room for this role.

@@ -15,6 +15,7 @@ running, heard and hearing while their pings went unanswered (spec/heartbeats 1)
 
 import math
 from collections import deque
+from dataclasses import dataclass
 from enum import Enum, auto
 
 from serfd.protocol.gossip.peer import Peer, State
@@ -96,28 +97,30 @@ class Evidence:
         return now - max(since, self._others_since) if len(self._answered) >= ANSWERS_MIN else 0.0
 
 
+@dataclass(eq=False, repr=False)
 class Monitor:
     """This node's state for one member whose liveness it monitors, in one `MonitorRole`."""
 
-    def __init__(self, peer: Peer, role: MonitorRole, fail_after: float) -> None:
-        self.peer = peer
-        self.role = role
-        self.fail_after = fail_after
-        self.timer_due = math.inf
-        self.beat: Heartbeat | None = None
-        """The member's heartbeat that made this node its watcher, kept to recognize repeats."""
+    peer: Peer
+    role: MonitorRole
+    fail_after: float
+    timer_due: float = math.inf
+    beat: Heartbeat | None = None
+    """The member's heartbeat that made this node its watcher, kept to recognize repeats."""
+    heard_at: float = -math.inf
+    """When the member's last heartbeat, or its last answer to a ping, arrived."""
+    pings_until: float = -math.inf
+    kept_until: float = -math.inf
+    """For a reserve or deputy: until when it keeps this record."""
+    ping_seq: int | None = None
+    """The sequence number of all pings since the last heartbeat; None before the first."""
+    evidence: Evidence | None = None
+
+    def __post_init__(self) -> None:
         self.other_watchers: list[Peer] = []
         """The member's other watchers; empty unless this node is a watcher too."""
-        self.heard_at = -math.inf
-        """When the member's last heartbeat, or its last answer to a ping, arrived."""
-        self.pings_until = -math.inf
-        self.kept_until = -math.inf
-        """For a reserve or deputy: until when it keeps this record."""
-        self.may_accuse = role is MonitorRole.WATCHER
+        self.may_accuse = self.role is MonitorRole.WATCHER
         """Whether this node sends inquiries about the member, and so may declare it failed."""
-        self.ping_seq: int | None = None
-        """The sequence number of all pings since the last heartbeat; None before the first."""
-        self.evidence: Evidence | None = None
 
     def is_repeated(self, peer: Peer, beat: Heartbeat) -> bool:
         """Whether a heartbeat equals the member's last one and came in time, as nearly all do."""

@@ -6,6 +6,7 @@ suspicion. The neighbours are those that follow by name, so that nobody is left 
 """
 
 import math
+from dataclasses import KW_ONLY, dataclass
 from heapq import nsmallest
 from itertools import islice
 
@@ -31,17 +32,18 @@ RECAPPED_MAX = 4096
 """Verdicts that are repeated; of more, the latest."""
 
 
+@dataclass(eq=False, repr=False)
 class Recap:
     """The failures since the last recap."""
 
-    def __init__(
-        self, context: Context, table: MemberTable, *, outbox: Outbox, sender: Sender
-    ) -> None:
-        self._context = context
-        self._table = table
-        self._outbox = outbox
-        self._sender = sender
-        self._failed: BoundedMap[Peer, None] = context.sizes.mapping(
+    context: Context
+    table: MemberTable
+    _: KW_ONLY
+    outbox: Outbox
+    sender: Sender
+
+    def __post_init__(self) -> None:
+        self._failed: BoundedMap[Peer, None] = self.context.sizes.mapping(
             "verdicts to repeat", RECAPPED_MAX
         )
         self._due_by = math.inf
@@ -54,15 +56,15 @@ class Recap:
         """
         self._failed.renew(peer, None)
         if is_wave:
-            now = self._context.time.now
+            now = self.context.time.now
             self._due_by = min(self._due_by, now + WAIT_MAX)
             # This moves the timer if it is set already, so each failure postpones the recap.
-            self._context.timers.call_at(min(now + QUIET, self._due_by), self._due)
+            self.context.timers.call_at(min(now + QUIET, self._due_by), self._due)
 
     def _due(self) -> None:
         """Repeat the verdicts that still stand."""
-        own = self._table.local.name
-        since = self._context.time.now - AGE_MAX
+        own = self.table.local.name
+        since = self.context.time.now - AGE_MAX
         verdicts = [
             encode(Dead(peer.incarnation, peer.name, own))
             for peer in self._failed
@@ -72,11 +74,11 @@ class Recap:
         self._due_by = math.inf
         if not verdicts:
             return
-        others = (peer for peer in self._table if peer.state is State.ALIVE and peer.name != own)
+        others = (peer for peer in self.table if peer.state is State.ALIVE and peer.name != own)
         size = max(map(len, verdicts)) + PART_OVERHEAD
-        in_packet = max(1, min(PARTS_MAX, self._outbox.round_budget // size))
+        in_packet = max(1, min(PARTS_MAX, self.outbox.round_budget // size))
         # The names after this node's own come first, and then the order wraps around.
         for peer in nsmallest(NEIGHBOURS, others, key=lambda peer: (peer.name < own, peer.name)):
             rest = iter(verdicts)
             while parts := tuple(islice(rest, in_packet)):
-                self._sender.send(parts, peer.address)
+                self.sender.send(parts, peer.address)

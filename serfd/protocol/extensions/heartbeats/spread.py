@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 
 from serfd.base.address import unmap_ipv4
@@ -23,15 +24,15 @@ AMONG_WATCHERS = 2
 two sites each gets a watcher, and the member is watched on both sides of a split."""
 
 
+@dataclass(eq=False, repr=False)
 class Place:
     """Where a node is, as far as this node can tell."""
 
-    def __init__(self, peer: Peer, zone: str = "", round_trip: float = math.inf) -> None:
-        self.peer = peer
-        self.zone = zone
-        """The failure domain that the node states, if any."""
-        self.round_trip = round_trip
-        """The fewest seconds in which it has answered this node."""
+    peer: Peer
+    zone: str = ""
+    """The failure domain that the node states, if any."""
+    round_trip: float = math.inf
+    """The fewest seconds in which it has answered this node."""
 
     def closeness(self, other: "Place") -> int:
         """How likely the two are to die together; 0 if nothing suggests it."""

@@ -5,6 +5,7 @@ declares it failed if they do not. The module `monitor` has the timetable and we
 """
 
 import math
+from dataclasses import KW_ONLY, dataclass
 
 from serfd.base.bounded import BoundedMap
 from serfd.config.settings import FAIL_AFTER_MAX, FAIL_AFTER_MIN
@@ -58,51 +59,44 @@ _LIMITS = {
 }
 
 
+@dataclass(eq=False, repr=False)
 class Watcher:
     """Monitors members that have set `fail_after`, and declares those failed that fall silent."""
 
-    def __init__(
-        self,
-        context: Context,
-        table: MemberTable,
-        *,
-        acks: AwaitedAcks,
-        prober: Prober,
-        sender: Sender,
-        rumours: Rumours,
-        losses: Losses,
-        recap: Recap,
-        lag: Lag,
-        zone: str,
-    ) -> None:
-        self._context = context
-        self._table = table
-        self._acks = acks
-        self._prober = prober
-        self._watch_sender = WatchSender(sender, table.local.name)
-        self._rumours = rumours
-        self._losses = losses
-        self._recap = recap
-        self._lag = lag
-        self._zone = zone
+    context: Context
+    table: MemberTable
+    _: KW_ONLY
+    acks: AwaitedAcks
+    prober: Prober
+    sender: Sender
+    rumours: Rumours
+    losses: Losses
+    recap: Recap
+    lag: Lag
+    zone: str
+
+    def __post_init__(self) -> None:
+        self._watch_sender = WatchSender(self.sender, self.table.local.name)
         limit = sum(_LIMITS.values())
-        self._monitors: BoundedMap[str, Monitor] = context.sizes.mapping("watched members", limit)
-        self._pings = acks.open_pings("pinged watched members", limit, self._acked)
-        self._headcount = Headcount(context, table, acks=acks, prober=prober)
+        self._monitors: BoundedMap[str, Monitor] = self.context.sizes.mapping(
+            "watched members", limit
+        )
+        self._pings = self.acks.open_pings("pinged watched members", limit, self._acked)
+        self._headcount = Headcount(self.context, self.table, acks=self.acks, prober=self.prober)
 
     # What this node learns of members.
 
     def member_failed(self, name: str) -> None:
         """Note that a member has been declared failed, whether by this node or by another."""
-        self._losses.failed(name)
-        peer = self._table.get(name)
+        self.losses.failed(name)
+        peer = self.table.get(name)
         # A node that monitors nobody takes no part in waves, nor in repeating their verdicts.
         if peer is not None and self._monitors:
-            self._recap.add(peer, is_wave=self._notice_wave(peer))
+            self.recap.add(peer, is_wave=self._notice_wave(peer))
 
     def member_suspected(self, name: str) -> None:
         """Note that a member is suspected, which may be the beginning of a wave of failures."""
-        peer = self._table.get(name)
+        peer = self.table.get(name)
         if peer is not None and peer.state is State.SUSPECT and self._monitors:
             self._notice_wave(peer)
 
@@ -116,16 +110,16 @@ class Watcher:
         # `fail_after` (0), so it ends the monitoring here and begins none below.
         self._end_monitoring(peer.name)
         if peer.state is State.DEAD:
-            self._prober.ping_suspect(self._acks.new_seq(), peer)  # so that it refutes
+            self.prober.ping_suspect(self.acks.new_seq(), peer)  # so that it refutes
         role = MonitorRole.RESERVE if beat.reserve_ms else MonitorRole.WATCHER
         # No offer is sent, so the member drops this node after a few requests for one.
         if not peer.is_present or not self._has_room(role):
             return
         fail_after = (beat.reserve_ms or beat.fail_after_ms) / 1000
-        flapping_for = self._losses.flapping_for(peer.name)
+        flapping_for = self.losses.flapping_for(peer.name)
         # A flapping member gets an offer that refuses it, even unasked if it relies on this node.
         if beat.wants_offer or (flapping_for and fail_after):
-            offer = Offer(math.ceil(1000 * flapping_for), can_reserve=True, zone=self._zone)
+            offer = Offer(math.ceil(1000 * flapping_for), can_reserve=True, zone=self.zone)
             self._watch_sender.send(offer, peer)
         if not flapping_for and FAIL_AFTER_MIN <= fail_after <= FAIL_AFTER_MAX:
             self._begin_monitoring(Monitor(peer, role, fail_after), beat)
@@ -136,20 +130,20 @@ class Watcher:
         A node that is short of CPU time sends neither pings nor inquiries until it has caught up.
         """
         monitor = self._monitors[name]
-        now = self._context.time.now
+        now = self.context.time.now
         if not monitor.peer.is_present or now > monitor.pings_until:
             self._stop_pinging(monitor)
             return
-        pause = self._lag.stretch(0.0)
+        pause = self.lag.stretch(0.0)
         if pause > STALL * monitor.fail_after:
             # `monitor.timer_due` stays, so that the pause counts as a stall and ends the evidence.
             monitor.pings_until += pause
-            self._context.call_later(pause, self._due, monitor.peer.name)
+            self.context.call_later(pause, self._due, monitor.peer.name)
             return
         monitor.evidence = evidence = monitor.current_evidence(now) or Evidence(now)
         if monitor.ping_seq is None:
             monitor.ping_seq = self._pings.open(monitor)
-        self._prober.ping(monitor.ping_seq, name, monitor.peer.address)
+        self.prober.ping(monitor.ping_seq, name, monitor.peer.address)
         evidence.pings += 1
         if monitor.may_accuse:
             self._inquire(monitor, evidence)
@@ -162,11 +156,11 @@ class Watcher:
 
         If this node does not monitor that member yet, it becomes a deputy and begins to ping it.
         """
-        now = self._context.time.now
+        now = self.context.time.now
         fail_after = inquiry.fail_after_ms / 1000
         monitor = self._monitors.get(inquiry.node)
-        peer = self._table.get(inquiry.node)
-        if peer is None or peer is self._table.local or not peer.is_present:
+        peer = self.table.get(inquiry.node)
+        if peer is None or peer is self.table.local or not peer.is_present:
             return
         if monitor is None:
             if not (
@@ -187,7 +181,7 @@ class Watcher:
         The member is declared failed once both nodes have pinged it in vain for long enough.
         """
         monitor = self._monitors.get(silence.node)
-        now = self._context.time.now
+        now = self.context.time.now
         if monitor is None or not monitor.peer.is_present:
             return
         evidence = monitor.current_evidence(now)
@@ -195,15 +189,15 @@ class Watcher:
         # slow.
         if evidence is None or seq not in evidence.inquiry_seqs:
             return
-        self._prober.answered(other)
+        self.prober.answered(other)
         if evidence.add(other, seq, silence, now) < VERDICT_AFTER * monitor.fail_after:
             return
         # The two nodes may be cut off together. That is ruled out if all the member's other
         # watchers answer, or enough random members do. Otherwise the pings go on.
         if monitor.hears_all_watchers(evidence) or self._headcount.is_enough(since=evidence.since):
             peer = monitor.peer
-            local = self._table.local
-            self._context.log.member(
+            local = self.table.local
+            self.context.log.member(
                 "failed",
                 "Marking %s as failed, fail_after reached (%s agrees)",
                 peer.name,
@@ -211,7 +205,7 @@ class Watcher:
             )
             self._stop_pinging(monitor)
             verdict = Dead(peer.incarnation, peer.name, local.name)
-            self._rumours.dead(verdict, local.address, (local.name, other.name))
+            self.rumours.dead(verdict, local.address, (local.name, other.name))
 
     # Steps.
 
@@ -221,9 +215,9 @@ class Watcher:
         In a wave, a member may die together with all its watchers. So this node then pings the
         members whose reserve it is: each at most once in its `fail_after`.
         """
-        if not self._losses.lost(lost):
+        if not self.losses.lost(lost):
             return False
-        now = self._context.time.now
+        now = self.context.time.now
         reserve = MonitorRole.RESERVE
         for monitor in self._monitors.values():
             if not monitor.may_accuse and monitor.role is reserve and monitor.peer.is_present:
@@ -241,12 +235,12 @@ class Watcher:
         """Start to monitor a member: as a reserve, or as a watcher if it knows another watcher."""
         if monitor.role is MonitorRole.RESERVE:
             self._monitors[monitor.peer.name] = monitor
-            monitor.kept_until = self._context.time.now + RESERVE_TIME * monitor.fail_after
+            monitor.kept_until = self.context.time.now + RESERVE_TIME * monitor.fail_after
             self._stop_pinging(monitor)
             return
         names = [name for name in (beat.second, beat.third) if name]
-        named = map(self._table.get, names)
-        monitor.other_watchers = [peer for peer in named if peer and peer is not self._table.local]
+        named = map(self.table.get, names)
+        monitor.other_watchers = [peer for peer in named if peer and peer is not self.table.local]
         # A verdict needs a second node, so without a known colleague nothing is monitored.
         if monitor.other_watchers:
             self._monitors[monitor.peer.name] = monitor
@@ -257,7 +251,7 @@ class Watcher:
             self._await_heartbeat(monitor)
 
     def _await_heartbeat(self, monitor: Monitor) -> None:
-        monitor.heard_at = now = self._context.time.now
+        monitor.heard_at = now = self.context.time.now
         monitor.pings_until = now + GIVE_UP * monitor.fail_after
         self._set_timer(monitor, now + OVERDUE * monitor.fail_after)
 
@@ -270,9 +264,9 @@ class Watcher:
 
     def _inquire(self, monitor: Monitor, evidence: Evidence) -> None:
         """Ask other nodes whether they hear the silent member, if an inquiry is due."""
-        silent = (self._context.time.now - evidence.since) / monitor.fail_after
+        silent = (self.context.time.now - evidence.since) / monitor.fail_after
         asked = dict.fromkeys(monitor.other_watchers)
-        seq = self._acks.new_seq()
+        seq = self.acks.new_seq()
         if silent >= INQUIRY_AFTER:
             evidence.inquiry_seqs.append(seq)
         # One early inquiry goes out with the second ping. Its answers do not count: it only makes
@@ -302,10 +296,10 @@ class Watcher:
             if peer is not monitor.peer and peer not in evidence.respondents
         ]
         missing = max(0, RESPONDENTS - len(evidence.respondents))
-        return self._context.rng.sample(others, min(missing, len(others)))
+        return self.context.rng.sample(others, min(missing, len(others)))
 
     def _acked(self, monitor: Monitor, _: Ack) -> None:
-        monitor.heard_at = now = self._context.time.now
+        monitor.heard_at = now = self.context.time.now
         # The member lives, but its heartbeats are missing, so a watcher pings again later. The ack
         # does not extend `pings_until`: without heartbeats, the monitoring ends in time.
         if monitor.role is MonitorRole.WATCHER:
@@ -319,7 +313,7 @@ class Watcher:
     def _stop_pinging(self, monitor: Monitor) -> None:
         """Stop pinging the member, and forget it as soon as `monitor.kept_until` has passed."""
         # A watcher's `kept_until` is -inf, so it forgets the member at once.
-        if self._context.time.now >= monitor.kept_until:
+        if self.context.time.now >= monitor.kept_until:
             self._end_monitoring(monitor.peer.name)
             return
         self._pings.close(monitor.ping_seq)
@@ -331,9 +325,9 @@ class Watcher:
 
     def _set_timer(self, monitor: Monitor, due: float) -> None:
         monitor.timer_due = due
-        self._context.timers.call_at(due, self._due, monitor.peer.name)
+        self.context.timers.call_at(due, self._due, monitor.peer.name)
 
     def _end_monitoring(self, name: str) -> None:
         if (monitor := self._monitors.pop(name, None)) is not None:
             self._pings.close(monitor.ping_seq)
-            self._context.timers.cancel_call(self._due, monitor.peer.name)
+            self.context.timers.cancel_call(self._due, monitor.peer.name)

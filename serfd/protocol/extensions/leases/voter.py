@@ -79,7 +79,6 @@ class _CachedRenewal(NamedTuple):
     ballot: Ballot
     vote: Vote
     news: list[Vote]
-    at: float
     valid_until: float
     """Then the role that a lease on this node has reported expires, which changes the votes."""
 
@@ -199,9 +198,7 @@ class Voter:
         # given once, so it is not cached.
         if has_held and _is_undisputed(now, entry, ballot) and not (news and member == self._name):
             ends = [local.until for local in entry.local.values() if local.until > now]
-            entry.renewal = _CachedRenewal(
-                member, ballot, vote, news, now, min(ends, default=math.inf)
-            )
+            entry.renewal = _CachedRenewal(member, ballot, vote, news, min(ends, default=math.inf))
         return vote, news
 
     def vetted(self, now: float, ballot: Ballot) -> Ballot:
@@ -338,11 +335,11 @@ class Voter:
         role = ballot.local_role if last.member == self._name else None
         if role is not None:
             entry.local[ballot.session] = _LocalSession(ballot, role, now + role.lasts)
-        news = [self._aged(now, vote, vote.ballot, now - last.at) for vote in last.news]
-        return self._aged(now, last.vote, ballot, now - last.at), news
+        news = [self._aged(now, vote, vote.ballot) for vote in last.news]
+        return self._aged(now, last.vote, ballot), news
 
-    def _aged(self, now: float, vote: Vote, ballot: Ballot, seconds: float) -> Vote:
-        """Return a copy of a cached vote for `ballot`, with its ages advanced by `seconds`."""
+    def _aged(self, now: float, vote: Vote, ballot: Ballot) -> Vote:
+        """Return a copy of a cached vote for `ballot`, with its ages as of `now`."""
         uptime = now - self._started_at
         memory = now - self._remembers_since
         return replace(vote, ballot=ballot, uptime=uptime, memory=memory)

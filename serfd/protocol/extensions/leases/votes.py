@@ -1,6 +1,7 @@
 """`Votes`: carries ballots and votes between this node and other members."""
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import KW_ONLY, dataclass
 
 from msgspec import Struct
 
@@ -9,7 +10,6 @@ from serfd.protocol.context import Context
 from serfd.protocol.effects import Address
 from serfd.protocol.extensions.leases.voter import KEYS_MAX, Memory, TableFullError, Voter
 from serfd.protocol.gossip.acks import ROUND_TRIP_MAX, AwaitedAcks
-from serfd.protocol.gossip.dropped_input import DroppedInput
 from serfd.protocol.gossip.member_table import MemberTable
 from serfd.protocol.gossip.peer import Peer
 from serfd.protocol.gossip.prober import Prober
@@ -50,57 +50,46 @@ class _OpenBallot(Struct, frozen=True):
     voted: Voted
 
 
-class _Bundle:
+class _Bundle(Struct, eq=False):
     """The ballots that one ping takes to a voter."""
 
-    def __init__(self, peer: Peer, room: int) -> None:
-        self.peer = peer
-        self.bytes_left = room
-        self.open_ballots: list[_OpenBallot] = []
-        self.encoded: list[bytes] = []
+    peer: Peer
+    bytes_left: int
+    open_ballots: list[_OpenBallot] = []
+    encoded: list[bytes] = []
 
 
+@dataclass(eq=False, repr=False)
 class Votes:
     """Sends this node's ballots, and answers those of other members.
 
     The ballots of one moment go to a voter together, once it has shown that it reads bundles.
     """
 
-    def __init__(
-        self,
-        context: Context,
-        table: MemberTable,
-        *,
-        acks: AwaitedAcks,
-        prober: Prober,
-        sender: Sender,
-        dropped: DroppedInput,
-        symptoms: Symptoms,
-        find_member: Callable[[str], Peer | None],
-        message_max: int,
-    ) -> None:
-        """`find_member` must find a member even if gossip's `table` has forgotten it.
+    context: Context
+    table: MemberTable
+    _: KW_ONLY
+    acks: AwaitedAcks
+    prober: Prober
+    sender: Sender
+    symptoms: Symptoms
+    find_member: Callable[[str], Peer | None]
+    """Must find a member even if gossip's `table` has forgotten it. Such a member is still asked
+    and answered, because its packets may get through again."""
+    message_max: int
 
-        Such a member is still asked and answered, because its packets may get through again.
-        """
-        self._context = context
-        self._table = table
-        self._prober = prober
-        self._sender = sender
-        self._dropped = dropped
-        self._symptoms = symptoms
-        self._find_member = find_member
-        self._room = message_max - _FIELD_OVERHEAD
-        self.voter = Voter(table.local.name, context.time.now)
-        context.sizes.add("leases", self.voter, KEYS_MAX)
-        self._single_pings = acks.open_pings("ballots", ASKED_MAX, self._acked)
-        self._bundle_pings = acks.open_pings("bundles of ballots", BUNDLES_MAX, self._acked)
-        self._bundle_readers: BoundedMap[str, None] = context.sizes.mapping(
+    def __post_init__(self) -> None:
+        self._room = self.message_max - _FIELD_OVERHEAD
+        self.voter = Voter(self.table.local.name, self.context.time.now)
+        self.context.sizes.add("leases", self.voter, KEYS_MAX)
+        self._single_pings = self.acks.open_pings("ballots", ASKED_MAX, self._acked)
+        self._bundle_pings = self.acks.open_pings("bundles of ballots", BUNDLES_MAX, self._acked)
+        self._bundle_readers: BoundedMap[str, None] = self.context.sizes.mapping(
             "voters that read bundles", BUNDLING_MAX
         )
         self._unsent: dict[str, _Bundle] = {}
         """By voter. They go when they fill a packet, or when a timer calls `send_bundles`."""
-        self._news_listeners: BoundedMap[bytes, Voted] = context.sizes.mapping(
+        self._news_listeners: BoundedMap[bytes, Voted] = self.context.sizes.mapping(
             "own leases", KEYS_MAX
         )
         """By a lease's key."""
@@ -108,14 +97,14 @@ class Votes:
 
     def ask(self, voters: Iterable[str], ballot: Ballot, voted: Voted) -> None:
         """Send a ballot once; a `Notify` calls `voted` for each vote that arrives."""
-        ballot = self.voter.vetted(self._context.time.now, ballot)
+        ballot = self.voter.vetted(self.context.time.now, ballot)
         encoded = b""
         for name in voters:
-            peer = self._table.get(name) or self._find_member(name)
-            if peer is self._table.local:
+            peer = self.table.get(name) or self.find_member(name)
+            if peer is self.table.local:
                 self._listen(ballot, voted)
                 if vote := self._vote(peer, ballot):
-                    self._context.notify(voted, vote)
+                    self.context.notify(voted, vote)
             elif peer is not None:
                 encoded = encoded or encode_ballot(ballot)
                 self._add(peer, _OpenBallot(ballot, voted), encoded)
@@ -127,23 +116,23 @@ class Votes:
 
     def answer(self, ping: Ping, source: Address) -> None:
         """Vote on a member's ballots. Raises WireError."""
-        peer = self._prober.member_to_answer(ping, source, self._find_member(ping.source_node))
+        peer = self.prober.member_to_answer(ping, source, self.find_member(ping.source_node))
         if peer is None:
             return
         ballots, is_bundle = decode_bundle(ping.ballot)
         if is_later_ballot(ping.ballot):
-            self._symptoms.sent_unknown(peer.name, ["the end of a ballot is ignored"])
+            self.symptoms.sent_unknown(peer.name, ["the end of a ballot is ignored"])
         votes = self._votes_for_one_ack(peer, ballots)
         # An ack without a vote tells the asker only that the other ballots need another ping.
         if any(votes) or len(votes) < len(ballots):
             # A current asker marks even a single ballot as a bundle, and learns from this form of
             # the answer that this node reads bundles.
             payload = encode_votes(votes) if is_bundle else votes[0]
-            self._sender.send((encode(Ack(ping.seq, payload)),), peer.address)
+            self.sender.send((encode(Ack(ping.seq, payload)),), peer.address)
 
     def member_left(self, name: str) -> None:
         """Stop waiting for the restart of a member that has left, or was forced to leave."""
-        self._tell_own_leases(self.voter.end_restart_waits(self._context.time.now, name))
+        self._tell_own_leases(self.voter.end_restart_waits(self.context.time.now, name))
 
     def stop(self, now: float) -> Memory:
         """Stop voting, and return the voter's memory, to which no request can be added now."""
@@ -154,25 +143,22 @@ class Votes:
         """Let `voted` get the news about this ballot's lease from now on."""
         # Only a lease's ballot for its own voter has a role. A key has one listener, the latest.
         if ballot.local_role is not None:
-            self._news_listeners.pop(ballot.key, None)
-            if self._news_listeners.is_full:
-                del self._news_listeners[next(iter(self._news_listeners))]
-            self._news_listeners[ballot.key] = voted
+            self._news_listeners.renew(ballot.key, voted)
 
     def _vote(self, member: Peer, ballot: Ballot) -> Vote | None:
         if self._is_stopped:
             return None
         try:
-            vote, news = self.voter.vote(self._context.time.now, member.name, ballot)
+            vote, news = self.voter.vote(self.context.time.now, member.name, ballot)
         except TableFullError as error:
-            self._dropped.add("ballot", member.address, error)
+            self.symptoms.drop("ballot", member.address, error)
             return None
         self._tell_own_leases(news)
         return vote
 
     def _tell_own_leases(self, news: Iterable[Vote]) -> None:
         for vote in news:
-            self._context.notify(self._news_listeners.get(vote.ballot.key), vote)
+            self.context.notify(self._news_listeners.get(vote.ballot.key), vote)
 
     def _votes_for_one_ack(self, member: Peer, ballots: Sequence[Ballot]) -> list[bytes]:
         """Return the encoded votes on the first ballots: as many as fit, and at least one."""
@@ -193,7 +179,7 @@ class Votes:
         if name in self._unsent and self._unsent[name].bytes_left < size:
             self._send(name)
         if (bundle := self._unsent.get(name)) is None:
-            head = encode(self._prober.ping_message(0, name))
+            head = encode(self.prober.ping_message(0, name))
             bundle = self._unsent[name] = _Bundle(peer, self._room - len(head))
         bundle.open_ballots.append(open_ballot)
         bundle.encoded.append(encoded)
@@ -202,16 +188,16 @@ class Votes:
         # without delay lets all leases that are due at this moment add their ballots first.
         if name not in self._bundle_readers or len(bundle.open_ballots) == BUNDLE_MAX:
             self._send(name)
-        elif not self._context.timers.is_set(self.send_bundles):
-            self._context.call_later(0.0, self.send_bundles)
+        elif not self.context.timers.is_set(self.send_bundles):
+            self.context.call_later(0.0, self.send_bundles)
 
     def _send(self, name: str) -> None:
         bundle = self._unsent.pop(name)
         further = tuple(bundle.encoded[1:])
         seq = (self._bundle_pings if further else self._single_pings).open(bundle, ROUND_TRIP_MAX)
         content = encode_ballot(bundle.open_ballots[0].ballot, further)
-        ping = self._prober.ping_message(seq, name)._replace(ballot=content)
-        self._sender.send((encode(ping),), bundle.peer.address)
+        ping = self.prober.ping_message(seq, name)._replace(ballot=content)
+        self.sender.send((encode(ping),), bundle.peer.address)
 
     def _acked(self, bundle: _Bundle, ack: Ack) -> None:
         """Pass on the votes in an ack, and repeat the ballots beyond them. Raises WireError."""
@@ -237,5 +223,5 @@ class Votes:
     def _pass_on(self, voter: str, open_ballot: _OpenBallot, payload: bytes) -> None:
         vote = decode_vote(voter, open_ballot.ballot, payload)
         if is_later_vote(payload):
-            self._symptoms.sent_unknown(voter, ["the end of a vote is ignored"])
-        self._context.notify(open_ballot.voted, vote)
+            self.symptoms.sent_unknown(voter, ["the end of a vote is ignored"])
+        self.context.notify(open_ballot.voted, vote)

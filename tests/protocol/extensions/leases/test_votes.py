@@ -209,7 +209,7 @@ def test_a_ballot_without_room_is_counted_and_logged(voter, caplog):
         cluster.issue(asker, asked)
     cluster.run(0.1)
     assert len(votes) == REQUESTS_MAX
-    assert cluster.processes[voter].machine.dropped == 1
+    assert cluster.processes[voter].machine.symptoms.dropped == 1
     assert f"Dropped a ballot from {asker.address}: its lease has 16 requests" in caplog.text
 
 
@@ -223,7 +223,7 @@ def test_an_invalid_ballot_is_dropped(content):
     ping = Ping(1, voter.name, own.addr, own.port, own.name, content)
     voter.packet_received(cluster.now, encode(ping), own.address)
     assert voter.take_effects() == []
-    assert voter.layer.memberlist.dropped == 1
+    assert voter.layer.memberlist.symptoms.dropped == 1
 
 
 class Asker:
@@ -234,7 +234,7 @@ class Asker:
         self._process = self.cluster.processes["n0"]
         self.voter = self.cluster.processes["n1"].node.memberlist.votes
         for votes in self.voter, self._process.node.memberlist.votes:
-            votes._sender = self._Tap(votes._sender, self.sizes)
+            votes.sender = self._Tap(votes.sender, self.sizes)
 
     class _Tap:
         def __init__(self, sender, sizes):
@@ -293,7 +293,7 @@ def test_neither_ballots_nor_votes_outgrow_a_packet(rival):
 def test_a_voter_that_has_gone_back_to_serf_gets_each_ballot_alone():
     asker = Asker()
     asker.ask(ballots(1, 1))
-    asker.voter.answer = asker.voter._prober.answer_ping  # a plain ack
+    asker.voter.answer = asker.voter.prober.answer_ping  # a plain ack
     assert (keys(asker.ask(ballots(2, 5))), len(asker.sizes)) == ([*range(5)], 1 + 4)
     assert (keys(asker.ask(ballots(3, 5))), len(asker.sizes)) == ([*range(5)], 5)
 

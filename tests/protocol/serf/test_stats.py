@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.protocol.serf.figures import QUEUE_DEPTH_WARNING
+from serfd.protocol.serf.stats import QUEUE_DEPTH_WARNING
 from serfd.protocol.wire.serf_messages import JoinIntent
 from serfd.protocol.wire.swim_messages import Dead
 from tests.one_node import OneNode

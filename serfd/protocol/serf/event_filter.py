@@ -1,4 +1,4 @@
-"""`Doorman`: decides whether a user event for chosen members is for this node (spec/serf 8)."""
+"""`EventFilter`: decides whether a user event for chosen members is for this node (spec/serf 8)."""
 
 from collections import deque
 
@@ -16,7 +16,7 @@ BURSTS = 20
 """The budget for patterns, in those of queries: room for a replay with a new one in each event."""
 
 
-class Doorman:
+class EventFilter:
     """Decides once, by the node's name and its tags when the event arrives."""
 
     def __init__(self, context: Context, memberlist: Memberlist) -> None:
