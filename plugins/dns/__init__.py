@@ -120,8 +120,8 @@ class Plugin:
         """How long clients may cache an answer, in whole seconds."""
 
         when_isolated: Literal["fail", "answer"] = "fail"
-        """What to do while this node distrusts its view: `"fail"`, so that clients ask another
-        server, or `"answer"` with what it sees."""
+        """What to do while this node is joining or cut off: `"fail"`, so that clients ask
+        another server, or `"answer"` with what it sees."""
 
         def __post_init__(self) -> None:
             """Check the values that types cannot describe."""

@@ -111,8 +111,8 @@ class Plugin:
         """Serve the dashboard."""
 
         when_isolated: Literal["fail", "answer"] = "fail"
-        """While this node distrusts its view, lists of instances `"fail"` with 503, or `"answer"`
-        with what it sees."""
+        """While this node is joining or cut off, lists of instances `"fail"` with 503, or
+        `"answer"` with what it sees."""
 
         consul: ConsulSettings | None = None
         """Answer at the paths by which Consul's clients read nodes and services."""

@@ -14,18 +14,17 @@ PROBLEM = "SerfProblem"
 ORDER = (MEMBER, SERVICE, RESOURCE, PROBLEM, INSTANCE)
 """The names of the alerts, in the order in which a message lists them."""
 ALERTS_MAX = 4096
-"""The most notices that are open at a time, and the most alerts of events that a node repeats."""
+"""The most alerts of problems that are open at a time, and of events that a node repeats."""
 
 
 class Alert(Struct, kw_only=True, omit_defaults=True):
     """An alert in Alertmanager, or a line in a chat. Times are seconds since 1970.
 
-    Alerts are stored and travel between members, so a new field needs a default. The stored key
-    for one is `notice`, and variables have that name too.
+    Alerts are stored and travel between members, so a new field needs a default.
     """
 
     labels: dict[str, str]
-    """They identify the notice, in every format."""
+    """They identify the alert, in every format."""
     kind: str
     subject: str
     cause: str
@@ -55,7 +54,7 @@ class Alert(Struct, kw_only=True, omit_defaults=True):
 
     @property
     def name(self) -> str:
-        """The name of the alert: one of `ORDER`, unless a later release has made the notice."""
+        """The name of the alert: one of `ORDER`, unless a later release has made it."""
         return self.labels.get("alertname", PROBLEM)
 
     @property

@@ -6,8 +6,8 @@ the steps of `steps.py`: it waits (`rollout_slot.py`), drains (`withdrawals.py`)
 (`records.py`, stored by `deploy_store.py`), and `announcer.py` sends it to the other members.
 
 The other modules work on these records: `exchange.py` fetches those that this member lacks,
-`loose_ends.py` ends those that nobody else will, `catch_up.py` acts on a missed deploy, and
-`showing.py` shows them to people.
+`unfinished_deploys.py` ends those that nobody else will, `catch_up.py` acts on a missed deploy, and
+`listing.py` shows them to people.
 
 A deploy has no coordinator. A rollback or catch-up enters the same steps from `catch_up.py`, in the
 order that `peers.py` gives.

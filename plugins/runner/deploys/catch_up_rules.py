@@ -42,7 +42,7 @@ class Facts:
     """The job has `converge_retry`, so a failed attempt is repeated."""
 
 
-class Course(Enum):
+class CatchUpAction(Enum):
     """What a member does about its version."""
 
     NOTHING = auto()
@@ -60,7 +60,7 @@ class Course(Enum):
     @property
     def is_pending(self) -> bool:
         """Whether the member is going to run the job by itself, or is doing so."""
-        return self in (Course.WAIT, Course.SERVE, Course.BEGIN)
+        return self in (CatchUpAction.WAIT, CatchUpAction.SERVE, CatchUpAction.BEGIN)
 
 
 def keeps_hold(facts: Facts) -> bool:
@@ -70,21 +70,21 @@ def keeps_hold(facts: Facts) -> bool:
     return not is_decided or (catches_up and facts.others_serve)
 
 
-def course(facts: Facts) -> Course:
+def next_action(facts: Facts) -> CatchUpAction:
     """Return what the member does next."""
     # An attempt under way is not called off here. It makes `has_tried` true itself, which would
     # otherwise read as a failure.
     if not facts.is_attempting:
         if not (facts.differs and facts.is_target):
-            return Course.NOTHING
+            return CatchUpAction.NOTHING
         if facts.has_tried and (facts.is_returned or not facts.retries):
-            return Course.GIVE_UP
+            return CatchUpAction.GIVE_UP
         if not facts.can_converge:
-            return Course.TELL
+            return CatchUpAction.TELL
         if facts.is_braked:
-            return Course.STOP
+            return CatchUpAction.STOP
     if not facts.is_informed:
-        return Course.WAIT
+        return CatchUpAction.WAIT
     if facts.serves_minimum and not facts.others_serve:
-        return Course.SERVE
-    return Course.BEGIN if facts.is_free and not facts.is_attempting else Course.WAIT
+        return CatchUpAction.SERVE
+    return CatchUpAction.BEGIN if facts.is_free and not facts.is_attempting else CatchUpAction.WAIT

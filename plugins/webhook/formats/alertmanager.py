@@ -1,4 +1,4 @@
-"""`Alerts`: events and notices as alerts in Prometheus's Alertmanager.
+"""`Alerts`: events and problems as alerts in Prometheus's Alertmanager.
 
 Alertmanager knows an alert by its labels. The member that reports a return may be another than the
 one that reported the failure, and the tags may have changed in between. So the labels are only the
@@ -42,28 +42,26 @@ class Alerts(Format):
             return encode([self.firing(member, report.time, expires) for member in report.what])
         return encode([self.resolved(member.name, member, report.time) for member in report.what])
 
-    def of_notices(self, notices: Sequence[Alert], *, with_remedies: bool) -> bytes:
-        """Return the body of a post with one alert for each notice of a problem, open or ended."""
+    def of_problems(self, alerts: Sequence[Alert], *, with_remedies: bool) -> bytes:
+        """Return the body of a post with these alerts about problems, open or ended."""
         now = self._agent.wall_clock()
-        alerts = []
-        for notice in notices:
-            annotations = {"summary": notice.cause, **notice.details, "reporter": self.node}
+        entries = []
+        for alert in alerts:
+            annotations = {"summary": alert.cause, **alert.details, "reporter": self.node}
             if with_remedies:
-                annotations |= {"cause": notice.cause, "remedy": notice.remedy}
-                annotations |= {"members": names_of(notice.members)} if notice.members else {}
-                annotations |= {"due_to": notice.due_to} if notice.due_to else {}
-            ends = (
-                now + self._lifetime(notice) if notice.ended is None else notice.ended - BACKDATING
-            )
-            alerts.append(
+                annotations |= {"cause": alert.cause, "remedy": alert.remedy}
+                annotations |= {"members": names_of(alert.members)} if alert.members else {}
+                annotations |= {"due_to": alert.due_to} if alert.due_to else {}
+            ends = now + self._lifetime(alert) if alert.ended is None else alert.ended - BACKDATING
+            entries.append(
                 {
-                    "labels": notice.labels,
+                    "labels": alert.labels,
                     "annotations": annotations,
-                    "startsAt": timestamp(min(notice.began - BACKDATING, ends)),
+                    "startsAt": timestamp(min(alert.began - BACKDATING, ends)),
                     "endsAt": timestamp(ends),
                 }
             )
-        return encode(alerts)
+        return encode(entries)
 
     def firing(self, member: Member, since: float, expires: float) -> dict[str, Any]:
         """Return the alert about a failed member. Times are seconds since 1970."""
@@ -83,11 +81,11 @@ class Alerts(Format):
             "endsAt": timestamp(time - BACKDATING),
         }
 
-    def _lifetime(self, notice: Alert) -> float:
+    def _lifetime(self, alert: Alert) -> float:
         """Return the seconds after which Alertmanager ends an alert that is not posted again."""
-        if not notice.is_direct:
+        if not alert.is_direct:
             return PROBLEM_LIFETIME
-        return self._timeout if notice.name == MEMBER else LIFETIME
+        return self._timeout if alert.name == MEMBER else LIFETIME
 
     def _of_user_event(self, report: Report, event: UserEvent) -> dict[str, Any]:
         """Return an alert without an end, which lasts for Alertmanager's `resolve_timeout`."""

@@ -58,8 +58,8 @@ def fields_of(report: Report, node: str) -> dict[str, Any]:
             "text": text_of(event),
         }
     fields["members"] = [_member(member) for member in report.what]
-    if report.notices:
-        fields["problems"] = [_problem(notice) for notice in report.notices]
+    if report.alerts:
+        fields["problems"] = [_problem(alert) for alert in report.alerts]
     if report.changes:
         fields["changes"] = [
             {**change.as_json(), "output": report.outputs.get(change.instance.key, "")}
@@ -68,19 +68,19 @@ def fields_of(report: Report, node: str) -> dict[str, Any]:
     return fields
 
 
-def _problem(notice: Alert) -> dict[str, Any]:
+def _problem(alert: Alert) -> dict[str, Any]:
     return {
-        "key": notice.key,
-        "state": "firing" if notice.ended is None else "resolved",
-        "severity": severity_of(is_outage=notice.is_outage),
-        "kind": notice.kind,
-        "subject": notice.subject,
-        "cause": notice.cause,
-        "remedy": notice.remedy,
-        "members": notice.members,
-        "output": notice.details.get("output", ""),
-        "since": timestamp(notice.began),
-    } | ({"due_to": notice.due_to} if notice.due_to else {})
+        "key": alert.key,
+        "state": "firing" if alert.ended is None else "resolved",
+        "severity": severity_of(is_outage=alert.is_outage),
+        "kind": alert.kind,
+        "subject": alert.subject,
+        "cause": alert.cause,
+        "remedy": alert.remedy,
+        "members": alert.members,
+        "output": alert.details.get("output", ""),
+        "since": timestamp(alert.began),
+    } | ({"due_to": alert.due_to} if alert.due_to else {})
 
 
 def _member(member: Member) -> dict[str, Any]:

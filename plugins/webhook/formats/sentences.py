@@ -109,8 +109,8 @@ def _all_lines(report: Report, quote: Quote) -> list[str]:
         if text is None:
             return [f"{line} with {len(report.what.payload)} bytes"]
         return [f"{line}: {quote(text)}" if text else line]
-    if report.notices:
-        return _lines_of_notices(report.notices, quote)
+    if report.alerts:
+        return _lines_of_alerts(report.alerts, quote)
     if report.changes:
         return _lines_of_changes(report, quote)
     return [_line(report.event, member, quote) for member in report.what]
@@ -171,11 +171,11 @@ def _sentence(text: str, quote: Quote, length_max: int = SENTENCE_MAX) -> str:
     return " ".join(parts)
 
 
-def _lines_of_notices(notices: Sequence[Alert], quote: Quote) -> list[str]:
+def _lines_of_alerts(alerts: Sequence[Alert], quote: Quote) -> list[str]:
     """Return a line for each problem, or group of like ones. A remedy is given only once."""
     alike: dict[object, list[Alert]] = {}
-    for notice in notices:
-        alike.setdefault((notice.name, _likeness(notice), notice.ended is None), []).append(notice)
+    for alert in alerts:
+        alike.setdefault((alert.name, _likeness(alert), alert.ended is None), []).append(alert)
     lines = []
     remedies = {""}
     for first, *others in alike.values():
@@ -196,18 +196,18 @@ def _lines_of_notices(notices: Sequence[Alert], quote: Quote) -> list[str]:
     return lines
 
 
-def _likeness(notice: Alert) -> str:
-    """Return what the notices that share a line have in common."""
+def _likeness(alert: Alert) -> str:
+    """Return what the alerts that share a line have in common."""
     # Failed members share a line if their causes differ only in the member's name (`subject`), and
-    # instances if they are of one service. Any other notice has its own line: `key` is unique.
-    if notice.name == MEMBER:
-        return notice.cause.removeprefix(notice.subject)
-    return notice.labels.get("service", "") if notice.name == INSTANCE else notice.key
+    # instances if they are of one service. Any other alert has its own line: `key` is unique.
+    if alert.name == MEMBER:
+        return alert.cause.removeprefix(alert.subject)
+    return alert.labels.get("service", "") if alert.name == INSTANCE else alert.key
 
 
-def _place_of(notice: Alert) -> str:
-    member = notice.labels.get("member", "")
-    instance = notice.labels.get("instance")
+def _place_of(alert: Alert) -> str:
+    member = alert.labels.get("member", "")
+    instance = alert.labels.get("instance")
     return member if instance is None else f"{instance} on {member}"
 
 

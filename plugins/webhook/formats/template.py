@@ -153,7 +153,7 @@ class Template(Format):
         values = fields_of(report, self.node)
         # The variables for one problem, change or member describe the first in the report.
         if problems := values.setdefault("problems", []):
-            labels = report.notices[0].labels
+            labels = report.alerts[0].labels
             values |= {"changes": [], "tags": {}, "name": labels.get("member")}
             values |= {name: labels.get(name) for name in ("service", "instance")}
             values |= {name: problems[0][name] for name in (*OF_ONE_PROBLEM, "output")}

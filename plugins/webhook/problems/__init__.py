@@ -7,13 +7,12 @@ Words:
 
     outage    a member, service or instance that is down. A member's own problem can count as one
               too, and is otherwise a warning.
-    finding   a `PendingAlert`: a notice whose problem exists now, whether or not it was posted
-    told      the `NotificationLog` of what the receiver knows, or its open notices by key
-    news      the notices whose beginning or end is to be posted
-    direct    a notice whose beginning and end are posted without delay
-    announced a notice whose beginning the post of an event has told, so that only its end is posted
-    muted     a notice that is tracked but not posted, because other posts cover it
-    held      an instance's notice that is muted only while the receiver has an open alert about
+    told      the `NotificationLog` of what the receiver knows, or its open alerts by key
+    news      the alerts whose beginning or end is to be posted
+    direct    an alert whose beginning and end are posted without delay
+    announced an alert whose beginning the post of an event has told, so that only its end is posted
+    muted     an alert that is tracked but not posted, because other posts cover it
+    held      an instance's alert that is muted only while the receiver has an open one about
               another instance of its service
     duty      the reporter's task of posting the problems. The *standbys* are next in line for it.
     resource  something that one member at a time should run, such as a virtual IP. Its problems

@@ -1,6 +1,6 @@
 """`Backlog`: decides which news goes into the next post, so that a refused text blocks no other.
 
-A receiver may refuse a text for good, for example because of a word in it. That notice is never
+A receiver may refuse a text for good, for example because of a word in it. That alert is never
 dropped, but those that were refused less often go first. Notices that keep being refused together
 are split in halves, until the one at fault is alone.
 """
@@ -17,17 +17,17 @@ SPLIT_AFTER = 3
 """The refusals after which a message is split."""
 
 _State: TypeAlias = tuple[str, bool]
-"""A notice's key, and whether its problem still lasts."""
+"""An alert's key, and whether its problem still lasts."""
 
 
 class Backlog:
-    """Remembers the failed attempts to post each notice, for as long as that notice is news."""
+    """Remembers the failed attempts to post each alert, for as long as that alert is news."""
 
     def __init__(self, format_: Format) -> None:
         self._format = format_
         self._refusals: dict[_State, Refusals] = {}
         self._attempted: dict[_State, Report] = {}
-        """The reports that were not accepted, by their first notice."""
+        """The reports that were not accepted, by their first alert."""
 
     def next_post(self, news: Sequence[Alert]) -> list[Alert]:
         """Return the part of the news to post now, and forget all that is no longer news."""
@@ -38,14 +38,14 @@ class Backlog:
         self._attempted = {
             state: report for state, report in self._attempted.items() if state in states
         }
-        fewest = min((self.refusals(notice).number for notice in news), default=0)
-        least_refused = [notice for notice in news if self.refusals(notice).number == fewest]
+        fewest = min((self.refusals(alert).number for alert in news), default=0)
+        least_refused = [alert for alert in news if self.refusals(alert).number == fewest]
         if self._format.is_per_problem:
             return least_refused[:1]
         # Only messages for people are split. A program gets all the news in each post.
         if not self._format.is_for_people:
-            return sorted(news, key=lambda notice: notice.rank)
-        least_refused.sort(key=lambda notice: notice.rank)
+            return sorted(news, key=lambda alert: alert.rank)
+        least_refused.sort(key=lambda alert: alert.rank)
         return (
             least_refused
             if fewest < SPLIT_AFTER
@@ -54,32 +54,30 @@ class Backlog:
 
     def as_first_attempted(self, report: Report) -> Report:
         """Return a report with the id and time of an earlier attempt to post the same, if any."""
-        states = [*map(_state, report.notices)]
+        states = [*map(_state, report.alerts)]
         earlier = self._attempted.get(states[0])
-        if earlier is not None and [*map(_state, earlier.notices)] == states:
+        if earlier is not None and [*map(_state, earlier.alerts)] == states:
             report = report._replace(id=earlier.id, time=earlier.time)
         self._attempted[states[0]] = report
         return report
 
-    def refusals(self, notice: Alert) -> Refusals:
-        """Return how often, and since when, the receiver has refused a post with this notice."""
-        return self._refusals.get(_state(notice), Refusals())
+    def refusals(self, alert: Alert) -> Refusals:
+        """Return how often, and since when, the receiver has refused a post with this alert."""
+        return self._refusals.get(_state(alert), Refusals())
 
-    def refused(self, notices: Sequence[Alert], now: float) -> None:
-        """Note that the receiver has answered a post of these notices, and not accepted it."""
-        self._refusals |= {
-            _state(notice): self.refusals(notice).and_one_at(now) for notice in notices
-        }
+    def refused(self, alerts: Sequence[Alert], now: float) -> None:
+        """Note that the receiver has answered a post of these alerts, and not accepted it."""
+        self._refusals |= {_state(alert): self.refusals(alert).and_one_at(now) for alert in alerts}
 
-    def accepted(self, notices: Sequence[Alert]) -> None:
+    def accepted(self, alerts: Sequence[Alert]) -> None:
         """Note an accepted post. The receiver may have been down, so the rest is tried together."""
-        self._attempted.pop(_state(notices[0]), None)
+        self._attempted.pop(_state(alerts[0]), None)
         # Equal counts put the rest into one post, and one more refusal splits it again.
-        rest = self._refusals.keys() - set(map(_state, notices))
+        rest = self._refusals.keys() - set(map(_state, alerts))
         self._refusals = {
             state: self._refusals[state]._replace(number=SPLIT_AFTER - 1) for state in rest
         }
 
 
-def _state(notice: Alert) -> _State:
-    return notice.key, notice.ended is None
+def _state(alert: Alert) -> _State:
+    return alert.key, alert.ended is None

@@ -37,7 +37,7 @@ class MessageNotifier:
     def __post_init__(self) -> None:
         self._backlog = Backlog(self.poster.format)
         self._in_doubt: set[str] = set()
-        """The keys of the notices that another side of a partition may have ended."""
+        """The keys of the alerts that another side of a partition may have ended."""
         self._posted_first: set[str] = set()
         """The keys that were posted while the end of this node's failure was waiting. If that end
         was refused, repetitions go before it, and are not due again until it has been accepted."""
@@ -45,7 +45,7 @@ class MessageNotifier:
         """A time until which this node has run before its restart, in seconds since 1970."""
 
     def must_repeat(self, snapshot: ProblemSnapshot) -> bool:
-        """Whether a notice that goes on is in doubt."""
+        """Whether an alert that goes on is in doubt."""
         return bool(self._repetitions(snapshot))
 
     async def tell(self, news: list[Alert], snapshot: ProblemSnapshot) -> bool:
@@ -55,7 +55,7 @@ class MessageNotifier:
         replaced = [] if self.poster.format.has_keys else _replaced(news, self.told.open)
         if replaced:
             self.told.amend(replaced)  # records their ends without a post
-            news = [notice for notice in news if notice not in replaced]
+            news = [alert for alert in news if alert not in replaced]
         refutation = next(filter(self._refutes_own_failure, news), None)
         if refutation is not None:
             self._in_doubt = self.told.open.keys() - self._posted_first
@@ -71,38 +71,36 @@ class MessageNotifier:
         if refutation is None or refutation in batch:
             self._posted_first = set()
         else:
-            self._posted_first |= {notice.key for notice in batch}
-        if repeated := [notice for notice in batch if notice.key in self._in_doubt]:
+            self._posted_first |= {alert.key for alert in batch}
+        if repeated := [alert for alert in batch if alert.key in self._in_doubt]:
             # Record them as later than any end that the other side may have posted meanwhile.
             self.told.insist(repeated)
-            self._in_doubt -= {notice.key for notice in repeated}
+            self._in_doubt -= {alert.key for alert in repeated}
         if len(batch) < len(news):
             self.plan_another_round()
         return True
 
-    def _refutes_own_failure(self, notice: Alert) -> bool:
-        """Whether a notice ends the failure of this node, which was only out of reach.
+    def _refutes_own_failure(self, alert: Alert) -> bool:
+        """Whether an alert ends the failure of this node, which was only out of reach.
 
-        That is so if it was running when the notice began, or at a later time before a restart.
+        That is so if it was running when the alert began, or at a later time before a restart.
         """
         agent = self.agent
-        is_mine = notice.name == MEMBER and notice.members == [readable(agent.name)]
-        if not is_mine or notice.ended is None:
+        is_mine = alert.name == MEMBER and alert.members == [readable(agent.name)]
+        if not is_mine or alert.ended is None:
             return False
-        return self._ran_until >= notice.began or agent.uptime > notice.ended - notice.began
+        return self._ran_until >= alert.began or agent.uptime > alert.ended - alert.began
 
     def _repetitions(self, snapshot: ProblemSnapshot) -> list[Alert]:
-        """Return the open notices to post again, because another side may have ended them."""
-        going_on = (notice for key, notice in self.told.open.items() if key in snapshot.found)
-        return [
-            notice for notice in going_on if notice.key in self._in_doubt and not notice.is_muted
-        ]
+        """Return the open alerts to post again, because another side may have ended them."""
+        going_on = (alert for key, alert in self.told.open.items() if key in snapshot.found)
+        return [alert for alert in going_on if alert.key in self._in_doubt and not alert.is_muted]
 
     async def _post(self, news: list[Alert]) -> bool:
         agent = self.agent
         backlog = self._backlog
-        report = Report(new_id(agent), agent.wall_clock(), PROBLEMS, (), notices=news)
-        # A retry of the same notices keeps the id and the time of the first attempt.
+        report = Report(new_id(agent), agent.wall_clock(), PROBLEMS, (), alerts=news)
+        # A retry of the same alerts keeps the id and the time of the first attempt.
         report = backlog.as_first_attempted(report)
         reply = await self.poster.post_once(report, backlog.refusals(news[0]))
         if reply is None or reply.status == 0:
@@ -123,7 +121,7 @@ class AlertmanagerNotifier:
     agent: Agent
     poster: Poster
     told: NotificationLog
-    alerts: Alerts
+    format: Alerts
     _: KW_ONLY
     with_remedies: bool
 
@@ -134,51 +132,49 @@ class AlertmanagerNotifier:
     def must_repeat(self, snapshot: ProblemSnapshot) -> bool:
         """Whether an alert that goes on is due again."""
         now = self.agent.reactor.seconds()
-        return any(
-            self._repeat_at.get(notice.key, now) <= now for notice in self._going_on(snapshot)
-        )
+        return any(self._repeat_at.get(alert.key, now) <= now for alert in self._going_on(snapshot))
 
     async def tell(self, news: list[Alert], snapshot: ProblemSnapshot) -> bool:
         """Post the news together with all alerts that go on."""
         if not (news or self.must_repeat(snapshot)):
             return True
-        notices = [*news, *self._going_on(snapshot)]
-        body = self.alerts.of_notices(notices, with_remedies=self.with_remedies)
+        alerts = [*news, *self._going_on(snapshot)]
+        body = self.format.of_problems(alerts, with_remedies=self.with_remedies)
         if not await self.poster.post_alerts(body, has_news=bool(news)):
             return False
         now = self.agent.reactor.seconds()
-        self._repeat_at = {notice.key: now + _repeat_after(notice) for notice in notices}
+        self._repeat_at = {alert.key: now + _repeat_after(alert) for alert in alerts}
         # If this node's member list is not trusted, it may be cut off, and the others may have
         # ended what it has just repeated. So it records those too, and they are ended once more.
-        if changed := (news if self.agent.trust else notices):
+        if changed := (news if self.agent.trust else alerts):
             self.told.record(changed)
         return True
 
     def _going_on(self, snapshot: ProblemSnapshot) -> list[Alert]:
         return [
-            notice
-            for key, notice in self.told.open.items()
-            if not notice.is_muted and (key in snapshot.found or snapshot.is_unknown(notice))
+            alert
+            for key, alert in self.told.open.items()
+            if not alert.is_muted and (key in snapshot.found or snapshot.is_unknown(alert))
         ]
 
 
-def _repeat_after(notice: Alert) -> float:
+def _repeat_after(alert: Alert) -> float:
     """Return the seconds after which a round repeats an alert, since the next might be too late."""
-    return (REPEAT_INTERVAL if notice.is_direct else PROBLEM_REPEAT_INTERVAL) - ROUND_INTERVAL
+    return (REPEAT_INTERVAL if alert.is_direct else PROBLEM_REPEAT_INTERVAL) - ROUND_INTERVAL
 
 
 def _replaced(news: Collection[Alert], told: Mapping[str, Alert]) -> list[Alert]:
     """Return the ends of those problems that go on with another severity: no news for a person."""
-    ended = {notice.key: notice for notice in news if notice.ended is not None}
+    ended = {alert.key: alert for alert in news if alert.ended is not None}
     going_on = {
-        (notice.kind, notice.subject, member)
-        for key, notice in told.items()
-        if key not in ended and not notice.is_muted
-        for member in notice.members
+        (alert.kind, alert.subject, member)
+        for key, alert in told.items()
+        if key not in ended and not alert.is_muted
+        for member in alert.members
     }
     return [
-        notice
-        for notice in ended.values()
-        if notice.members
-        and all((notice.kind, notice.subject, member) in going_on for member in notice.members)
+        alert
+        for alert in ended.values()
+        if alert.members
+        and all((alert.kind, alert.subject, member) in going_on for member in alert.members)
     ]

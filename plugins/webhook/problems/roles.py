@@ -29,7 +29,7 @@ def role_in(
     me: str,
     reporter: str,
     is_troubled: bool,
-    has_open_notices: bool,
+    has_open_alerts: bool,
     is_near_front: bool,
 ) -> ReporterRole:
     """Return this node's role in a round, once it has searched for the reporter.
@@ -39,11 +39,11 @@ def role_in(
         me: its name.
         reporter: empty if this node cannot tell.
         is_troubled: something is wrong, or the end of something is still to be told.
-        has_open_notices: its copy of what was told has notices that have not ended.
+        has_open_alerts: its copy of what was told has alerts that have not ended.
         is_near_front: it is among the first few that would take over.
     """
     if reporter != me:
-        needs_copy = has_open_notices or (is_troubled and is_near_front)
+        needs_copy = has_open_alerts or (is_troubled and is_near_front)
         return ReporterRole.STANDBY if reporter and needs_copy else ReporterRole.BYSTANDER
     if not is_troubled:
         return ReporterRole.SURVEYOR

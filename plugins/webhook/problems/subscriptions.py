@@ -1,6 +1,6 @@
-"""What the setting `events` means for each kind of notice.
+"""What the setting `events` means for each kind of alert.
 
-`problems` selects all notices. For Alertmanager, `service-changed` and `member-failed` select their
+`problems` selects all alerts. For Alertmanager, `service-changed` and `member-failed` select their
 parts of the same list, with the labels and the timing that they have without `problems`. For other
 receivers those two post events, and `problems` leaves out what these events have told.
 """
@@ -16,7 +16,7 @@ DRAINED_MEMBER = "drained member"
 
 
 class Subscription(NamedTuple):
-    """How a receiver gets one kind of notice."""
+    """How a receiver gets one kind of alert."""
 
     is_wanted: bool
     is_direct: bool = False
@@ -25,14 +25,14 @@ class Subscription(NamedTuple):
 
 
 def subscriptions_of(events: Collection[str], *, as_alerts: bool) -> dict[str, Subscription]:
-    """Return the subscriptions by the names of notices; `as_alerts` is for Alertmanager."""
+    """Return the subscriptions by the names of alerts; `as_alerts` is for Alertmanager."""
     problems = PROBLEMS in events
     services = SERVICE_CHANGED in events
     failures = "*" in events or "member-failed" in events
     joins = "*" in events or "member-join" in events
     if as_alerts:
         # Without `problems`, the events themselves raise the alerts about failed members, so no
-        # notice is wanted. They include members in maintenance, unless `service-changed` is set
+        # alert is wanted. They include members in maintenance, unless `service-changed` is set
         # too. With `problems`, whose list lacks those members, `drained` keeps their alerts.
         member = Subscription(problems, is_direct=failures)
         drained = Subscription(problems and failures and not services, is_direct=True)

@@ -35,10 +35,10 @@ class UnheldResources:
         """Ask the members, and return an alert for each resource that has no holder."""
         survey = await self._agent.resources.survey()
         before, self._candidates = self._candidates, {}
-        for notice in told.values():  # another reporter, or this one before a restart, knew them
-            if notice.name == RESOURCE:
-                key = notice.labels.get("plugin", ""), notice.labels.get("resource", "")
-                before.setdefault(key, set(notice.members))
+        for alert in told.values():  # another reporter, or this one before a restart, knew them
+            if alert.name == RESOURCE:
+                key = alert.labels.get("plugin", ""), alert.labels.get("resource", "")
+                before.setdefault(key, set(alert.members))
         causes: dict[tuple[str, str], str] = {}
         for resource in survey.resources:
             key = resource.plugin, resource.name
@@ -72,10 +72,10 @@ class UnheldResources:
         if survey.silent or self._agent.uptime < GRACE:
             answered = {(resource.plugin, readable(resource.name)) for resource in survey.resources}
             found += [
-                PendingAlert(notice, is_due=False)
-                for notice in told.values()
-                if notice.name == RESOURCE
-                and (notice.labels.get("plugin"), notice.labels.get("resource")) not in answered
+                PendingAlert(alert, is_due=False)
+                for alert in told.values()
+                if alert.name == RESOURCE
+                and (alert.labels.get("plugin"), alert.labels.get("resource")) not in answered
             ]
         return found
 

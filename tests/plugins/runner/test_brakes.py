@@ -5,7 +5,7 @@ import json
 import pytest
 
 from plugins.runner.deploys import records
-from plugins.runner.timing import AFTERMATH_INTERVAL, EXCHANGE_INTERVAL, HOLD_TIME
+from plugins.runner.timing import EXCHANGE_INTERVAL, HOLD_TIME, ROLLBACK_INTERVAL
 from serfd.ctl.commands.deploys import deploys_text
 from tests.plugins.runner.deploy_brakes import last_deploy, run_until, site, stop
 from tests.plugins.runner.recording_site import SECRET
@@ -85,7 +85,7 @@ def test_a_failed_deploy_is_a_problem_until_all_have_the_right_version(site):
     assert "has failed" in problem.cause
     assert "old version" not in problem.remedy
     run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 1))
-    site.cluster.run(AFTERMATH_INTERVAL + 1)
+    site.cluster.run(ROLLBACK_INTERVAL + 1)
     assert [site.problems(name) for name in site.webs] == [[]] * 4
 
 

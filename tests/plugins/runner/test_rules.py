@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from twisted.internet.task import Clock
 
-from plugins.runner.deploys.catch_up_rules import Course, Facts, course, keeps_hold
+from plugins.runner.deploys.catch_up_rules import CatchUpAction, Facts, keeps_hold, next_action
 from plugins.runner.deploys.peers import (
     DeployStanding,
     RepairPosition,
@@ -30,29 +30,33 @@ BEHIND = Facts(
 @pytest.mark.parametrize(
     ("change", "expected", "is_held"),
     [
-        ({}, Course.BEGIN, True),
-        ({"differs": False}, Course.NOTHING, False),
-        ({"differs": False, "is_informed": False}, Course.NOTHING, True),
-        ({"differs": False, "is_informed": False, "has_waited": True}, Course.NOTHING, False),
-        ({"differs": False, "is_attempting": True}, Course.WAIT, False),
-        ({"is_target": False}, Course.NOTHING, True),
-        ({"can_converge": False}, Course.TELL, False),
-        ({"has_tried": True}, Course.GIVE_UP, True),
-        ({"has_tried": True, "is_attempting": True}, Course.WAIT, True),
-        ({"has_tried": True, "retries": True}, Course.BEGIN, True),
-        ({"has_tried": True, "retries": True, "is_returned": True}, Course.GIVE_UP, False),
-        ({"is_informed": False}, Course.WAIT, True),
-        ({"is_informed": False, "has_waited": True}, Course.WAIT, True),
-        ({"is_braked": True}, Course.STOP, False),
-        ({"is_braked": True, "has_tried": True}, Course.GIVE_UP, False),
-        ({"is_free": False}, Course.WAIT, True),
-        ({"others_serve": False}, Course.SERVE, False),
-        ({"others_serve": False, "serves_minimum": False}, Course.BEGIN, False),
+        ({}, CatchUpAction.BEGIN, True),
+        ({"differs": False}, CatchUpAction.NOTHING, False),
+        ({"differs": False, "is_informed": False}, CatchUpAction.NOTHING, True),
+        (
+            {"differs": False, "is_informed": False, "has_waited": True},
+            CatchUpAction.NOTHING,
+            False,
+        ),
+        ({"differs": False, "is_attempting": True}, CatchUpAction.WAIT, False),
+        ({"is_target": False}, CatchUpAction.NOTHING, True),
+        ({"can_converge": False}, CatchUpAction.TELL, False),
+        ({"has_tried": True}, CatchUpAction.GIVE_UP, True),
+        ({"has_tried": True, "is_attempting": True}, CatchUpAction.WAIT, True),
+        ({"has_tried": True, "retries": True}, CatchUpAction.BEGIN, True),
+        ({"has_tried": True, "retries": True, "is_returned": True}, CatchUpAction.GIVE_UP, False),
+        ({"is_informed": False}, CatchUpAction.WAIT, True),
+        ({"is_informed": False, "has_waited": True}, CatchUpAction.WAIT, True),
+        ({"is_braked": True}, CatchUpAction.STOP, False),
+        ({"is_braked": True, "has_tried": True}, CatchUpAction.GIVE_UP, False),
+        ({"is_free": False}, CatchUpAction.WAIT, True),
+        ({"others_serve": False}, CatchUpAction.SERVE, False),
+        ({"others_serve": False, "serves_minimum": False}, CatchUpAction.BEGIN, False),
     ],
 )
 def test_what_a_member_does_about_its_version(change, expected, is_held):
     facts = replace(BEHIND, **change)
-    assert (course(facts), keeps_hold(facts)) == (expected, is_held)
+    assert (next_action(facts), keeps_hold(facts)) == (expected, is_held)
 
 
 @pytest.mark.parametrize("standing", [*DeployStanding, None])

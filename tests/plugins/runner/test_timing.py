@@ -23,7 +23,7 @@ def test_the_others_do_not_give_up_on_a_member_that_holds_the_request():
 
 def test_the_members_of_a_deploy_give_up_on_another_before_a_bystander_does():
     """They know better whom the deploy is for."""
-    assert timing.REQUEST_TIME_MAX + timing.INQUIRY_INTERVAL < timing.LOOSE_END_TIME
+    assert timing.REQUEST_TIME_MAX + timing.INQUIRY_INTERVAL < timing.UNAWARE_TIME
 
 
 def test_a_member_looks_at_the_clock_before_a_watermark_counts_as_wrong():

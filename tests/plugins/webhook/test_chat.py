@@ -309,7 +309,7 @@ def notice(name, cause, remedy="", subject="", **labels):
 
 
 def lines(notices, quote=plain):
-    return lines_of(Report("", 0, "problems", (), notices=notices), quote)
+    return lines_of(Report("", 0, "problems", (), alerts=notices), quote)
 
 
 def test_a_dead_rack_is_one_line_that_names_all_and_a_remedy_is_given_once():

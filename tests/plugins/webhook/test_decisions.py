@@ -26,7 +26,7 @@ from plugins.webhook.problems.subscriptions import DRAINED_MEMBER, subscriptions
 def test_the_role_in_a_round(reporter, before, facts, role):
     found = role_in(
         before, me="me", reporter=reporter, is_troubled="troubled" in facts,
-        has_open_notices="open" in facts, is_near_front="front" in facts,
+        has_open_alerts="open" in facts, is_near_front="front" in facts,
     )  # fmt: skip
     assert found is role
 

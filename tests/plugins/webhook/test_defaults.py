@@ -81,7 +81,7 @@ def test_an_event_that_keeps_failing_holds_up_the_next_only_for_a_time(
 
 
 def test_patience_with_a_busy_receiver_ends_after_a_day():
-    patience = webhook.events.everywhere.Patience(1000.0)
+    patience = webhook.events.everywhere.RetryBudget(1000.0)
     patience.note(webhook.posting.HttpReply("busy", 503), 2000.0, was_sent=True)
     assert (patience.lasts(87_399.0), patience.lasts(87_400.0)) == (True, False)
 

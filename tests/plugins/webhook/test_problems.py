@@ -226,14 +226,14 @@ def test_a_thousand_members_with_the_same_problem_are_one_notification(cluster):
     problems = [MemberProblem(f"m{number:04}", BACKUP, 0.0) for number in range(1000)]
     told, posts = {}, []
     for count in (400, 999, 1000):  # they do not all have it at the same moment
-        found = {it.notice.key: it for it in findings.of_problems(problems[:count], told)}
+        found = {it.alert.key: it for it in findings.of_problems(problems[:count], told)}
         changes = changes_of(told, found, lambda _: False, agent.wall_clock())
         told |= {each.key: each for each in (*changes.news, *changes.quiet)}
         posts += [changes.news] if changes.news else []
     ((notice,),) = posts
     assert [len(each.members) for each in told.values()] == [1000]
     body = Template("n1", '"$summary"', "application/json").body(
-        Report("", 0, "problems", (), notices=[notice])
+        Report("", 0, "problems", (), alerts=[notice])
     )
     assert b"m0004 and 395 more: backup has failed" in body
 

@@ -36,7 +36,7 @@ def _steps(entries: Mapping[str, Entry]) -> dict[str, MemberStep]:
 
 
 @dataclass(eq=False, repr=False)
-class Showing:
+class DeployListing:
     """Keeps serfd supplied with the records, and with this member's version of each service."""
 
     agent: Agent

@@ -1,4 +1,4 @@
-"""`Patience`: how long a member that serves nothing waits before it runs a job by itself.
+"""`RetryPacing`: how long a member that serves nothing waits before it runs a job by itself.
 
 Suppose that catching up has failed on n1, and then n2's instance turns critical for a moment. n2
 gives the instance the job's `healthy_timeout` to recover before it runs the job too. Otherwise each
@@ -14,7 +14,7 @@ from ..timing import RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX
 _PAUSES: Final = Backoff(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX)
 
 
-class Patience:
+class RetryPacing:
     """Times the pauses between one member's failed attempts, and its chance to recover."""
 
     def __init__(self, agent: Agent) -> None:

@@ -1,4 +1,4 @@
-"""`LooseEnds`: closes a deploy's record for members that will never report their end.
+"""`UnfinishedDeploys`: closes a deploy's record for members that will never report their end.
 
 A deploy counts as running while one of its entries is unfinished.
 
@@ -17,7 +17,7 @@ from serfd.hooks import Agent, BoundedMap, Status, Timer
 from serfd.hooks._bundled import may_act, situation_of
 
 from ..slots import REPORTS_MAX
-from ..timing import INQUIRY_INTERVAL, LOOSE_END_TIME
+from ..timing import INQUIRY_INTERVAL, UNAWARE_TIME
 from .deploy_store import DeployStore
 from .exchange import RecordExchange
 from .records import Entry, StoredDeploy
@@ -26,7 +26,7 @@ from .steps import Step
 
 
 @dataclass(eq=False, repr=False)
-class LooseEnds:
+class UnfinishedDeploys:
     """Asks one unfinished member of each deploy how far it has come."""
 
     agent: Agent
@@ -80,7 +80,7 @@ class LooseEnds:
             return
         now = agent.reactor.seconds()
         doubted_for = now - self._doubted_since.setdefault(run, now)
-        verdict = judge(state, doubted_for=doubted_for, patience=LOOSE_END_TIME)
+        verdict = judge(state, doubted_for=doubted_for, patience=UNAWARE_TIME)
         match verdict:
             case PollVerdict.DONE | PollVerdict.FAILED:
                 self._doubted_since.pop(run, None)

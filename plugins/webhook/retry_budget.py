@@ -1,4 +1,4 @@
-"""`Patience`: decides whether a user event goes on waiting for the receiver. It has no I/O.
+"""`RetryBudget`: decides whether a user event goes on waiting for the receiver. It has no I/O.
 
 If nothing was sent, or the receiver says that it is busy, the event cannot be at fault, and waits
 long. But a post that crashes the application behind a proxy gets 502 or no answer each time, and
@@ -13,7 +13,7 @@ _BUSY = (429, 503)
 _DOUBTFUL = (0, 502, 504)
 
 
-class Patience:
+class RetryBudget:
     """Follows the attempts to post one user event. Times are in seconds since 1970."""
 
     def __init__(self, arrived_at: float) -> None:

@@ -1,4 +1,4 @@
-"""`Aftermath`: ends the problem of a failed deploy when `converge` has undone that deploy.
+"""`RollbackWatch`: ends the problem of a failed deploy when `converge` has undone that deploy.
 
 Version 2 fails, and all members go back to version 1 by themselves. n1 still lists the failure as a
 problem. It asks the others for their versions, and ends the problem once all living members have
@@ -12,11 +12,11 @@ from serfd.hooks._bundled import may_act, situation_of
 
 from ..jobs import Job
 from ..outcomes import Outcomes
-from ..timing import AFTERMATH_INTERVAL
+from ..timing import ROLLBACK_INTERVAL
 from .catch_up import CatchUp
 
 
-class Aftermath:
+class RollbackWatch:
     """Asks the other members for their versions while this one has such a problem."""
 
     def __init__(
@@ -36,9 +36,9 @@ class Aftermath:
         self.plan()
 
     def plan(self) -> None:
-        """Look again after `AFTERMATH_INTERVAL`, if a deploy with `converge` is a problem here."""
+        """Look again after `ROLLBACK_INTERVAL`, if a deploy with `converge` is a problem here."""
         if any(self._outcomes[name].failure for name in self._catch_up_by_job):
-            self._timer.set_within(AFTERMATH_INTERVAL)
+            self._timer.set_within(ROLLBACK_INTERVAL)
 
     async def _look(self) -> None:
         """End the problem of each failed job whose service has the wanted version everywhere."""
