@@ -11,27 +11,20 @@ old list, and the log and `serfctl status` say why. It is still written in two c
 
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from serfd.agent.view.may_act import is_usual_distrust
-from serfd.agent.view.selection import Selection
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.events import Member, Trust
 from serfd.features.toolkit.file_on_disk import FileOnDisk
-from serfd.features.toolkit.file_settings_view import SettingsView
+from serfd.features.toolkit.file_settings import FileSettings, selection_of
 from serfd.features.toolkit.file_verdict import FileFacts, FileVerdict, judge
-from serfd.features.toolkit.kept_list import KeptList
+from serfd.features.toolkit.kept_list import KeptList, with_critical_as
 from serfd.features.toolkit.remembered import Remembered
 from serfd.features.toolkit.run_progress import service_names
 from serfd.features.toolkit.runs import Runs, watch_served
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-
-
-def selection_of(settings: SettingsView) -> Selection:
-    """Return what a file's settings ask of a member, apart from `service`. Raises ValueError."""
-    return Selection(statuses=settings.statuses, tags=settings.tags, exclude=settings.exclude)
 
 
 class Selected(NamedTuple):
@@ -43,37 +36,25 @@ class Selected(NamedTuple):
     """Whether the members come from a trusted list: the current one, or the last."""
 
 
+@dataclass(eq=False, repr=False)
 class FileMembers:
     """Follows the members of one generated file, and tells each run whom to write."""
 
-    def __init__(
-        self,
-        agent: PluginAgent,
-        settings: Callable[[], SettingsView],
-        runs: Runs,
-        disk: FileOnDisk,
-        changed: Callable[[], None],
-        *,
-        is_for_monitoring: bool,
-    ) -> None:
-        """Begin to follow the members.
+    agent: PluginAgent
+    settings: Callable[[], FileSettings]
+    """Returns the current settings, which a reload may replace during any `await`."""
+    runs: Runs
+    """The file's runs, which are told when the selected members may have changed."""
+    disk: FileOnDisk
+    """The file as it is."""
+    changed: Callable[[], None]
+    """Asks for a run, although the selected members are the same."""
+    _: KW_ONLY
+    is_for_monitoring: bool
+    """Whether a critical instance counts for `service`, unless `exclude` has `health=critical`."""
 
-        Args:
-            agent: the plugin's agent.
-            settings: returns the current settings, which a reload may replace during any `await`.
-            runs: the file's runs, which are told when the selected members may have changed.
-            disk: the file as it is.
-            changed: asks for a run, although the selected members are the same.
-            is_for_monitoring: whether a critical instance counts for `service`, unless `exclude`
-                has `health=critical`.
-        """
-        self._agent = agent
-        self._settings = settings
-        self._runs = runs
-        self._disk = disk
-        self._request_run = changed
-        self._is_for_monitoring = is_for_monitoring
-        self._problem = ProblemSlot(agent.report_problem)
+    def __post_init__(self) -> None:
+        self._problem = ProblemSlot(self.agent.report_problem)
         self._objection = ""
         """Why the selected members may be wrong for the file, as last logged; else empty."""
         self._keeps_old_list = False
@@ -91,13 +72,16 @@ class FileMembers:
         template it stays critical, and does not count as offering the `service`.
         """
         members = self._watch.members
-        if self._remembered is not None and not (has_template and self._settings().service):
+        if self._remembered is not None and not (has_template and self.settings().service):
+            # The member list keeps the last health of a failed member, but that is not stored.
             listed = {member.name for member in members}
             members = tuple(
-                member if has_template or member.name in listed else _as_before_failure(member)
+                member
+                if has_template or member.name in listed
+                else with_critical_as("passing", member)
                 for member in self._remembered.added_to(members, self._selects_remembered)
             )
-        return Selected(members, self._agent.trust, self._watch.is_complete)
+        return Selected(members, self.agent.trust, self._watch.is_complete)
 
     async def to_write(
         self, selected: Selected, *, has_content: bool, template: str
@@ -112,13 +96,13 @@ class FileMembers:
             has_members=bool(selected.members),
             is_complete=selected.is_complete,
             has_content=has_content,
-            allow_empty=self._settings().allow_empty,
+            allow_empty=self.settings().allow_empty,
         )
         verdict = judge(facts)
         # A file that this process has never rendered may be a placeholder made of lines of the
         # template. That has no list which could be outdated, and so is no problem.
-        if verdict.is_problem and template and not self._disk.was_rendered:
-            is_placeholder = await self._disk.has_only_lines_of(template)
+        if verdict.is_problem and template and not self.disk.was_rendered:
+            is_placeholder = await self.disk.has_only_lines_of(template)
             verdict = verdict._replace(is_problem=not is_placeholder)
         self._report(verdict, facts.trust)
         self._keeps_old_list = verdict.is_refused and has_content
@@ -143,9 +127,9 @@ class FileMembers:
         kept = self._kept_list.members
         return self._objection, None if kept is None else {member.name for member in kept}
 
-    def settings_changed(self, old: SettingsView) -> None:
+    def settings_changed(self, old: FileSettings) -> None:
         """Begin afresh if the current settings may select other members than the `old` ones."""
-        both = old, self._settings()
+        both = old, self.settings()
         selections = {
             (selection_of(settings), settings.service, settings.allow_empty) for settings in both
         }
@@ -159,35 +143,32 @@ class FileMembers:
         self._problem.set(None)
 
     def _open_lists(self) -> None:
-        agent = self._agent
-        settings = self._settings()
-        follow = self._runs.follow
-        service = settings.service
+        agent = self.agent
+        settings = self.settings()
         self._selection = selection_of(settings)
-        needs_trust = not settings.allow_empty
         # With `trusted`, the watch keeps its last trusted members while the list is not trusted.
         self._watch = watch_served(
             agent,
             self._selection,
-            follow,
-            service=service,
-            trusted=needs_trust,
-            counts_critical=self._is_for_monitoring and "health=critical" not in settings.exclude,
+            self.runs.follow,
+            service=settings.service,
+            trusted=not settings.allow_empty,
+            counts_critical=self.is_for_monitoring and "health=critical" not in settings.exclude,
         )
         has_failed = "failed" in settings.statuses
-        self._remembered = Remembered(agent, follow) if has_failed else None
+        self._remembered = Remembered(agent, self.runs.follow) if has_failed else None
         """The failed members that the member list lacks since a restart, if the file lists such."""
         self._kept_list = KeptList(
             agent,
             self._replacement_changed,
             tags=settings.tags,
             exclude=settings.exclude,
-            service=service,
+            service=settings.service,
         )
 
     def _selects_remembered(self, member: Member) -> bool:
-        names = service_names(self._settings().service)
-        catalog = self._agent.catalog
+        names = service_names(self.settings().service)
+        catalog = self.agent.catalog
         offered = (service for name in names for service in catalog.services_of(member, name))
         is_offering = not names or any(service.health != "maint" for service in offered)
         return is_offering and self._selection(member)
@@ -200,8 +181,8 @@ class FileMembers:
 
     def _replacement_changed(self) -> None:
         # Until the first run has read the members, no further run is needed.
-        if self._runs.is_following and self._kept_list.replacement() is not None:
-            self._request_run()
+        if self.runs.is_following and self._kept_list.replacement() is not None:
+            self.changed()
 
     async def _stand_ins(self, facts: FileFacts) -> Sequence[Member] | None:
         """Return the members to write in place of a refused selection; None to leave the file."""
@@ -209,7 +190,7 @@ class FileMembers:
             replacement = self._replacement(facts.trust)
             if replacement is not None:
                 return replacement
-        if self._kept_list.members is not None and await self._disk.is_damaged():
+        if self._kept_list.members is not None and await self.disk.is_damaged():
             return self._kept_list.members
         return None
 
@@ -218,35 +199,23 @@ class FileMembers:
 
         Returns None if the file is to stay as it is.
         """
-        is_about_the_living = "alive" in self._settings().statuses
+        is_about_the_living = "alive" in self.settings().statuses
         # If this node distrusts its view, members that seem dead may merely be out of its reach.
-        if trust and is_about_the_living and not self._runs.is_stopping:
+        if trust and is_about_the_living and not self.runs.is_stopping:
             return self._kept_list.replacement()
         self._kept_list.close()
         return None
 
     def _report(self, verdict: FileVerdict, trust: Trust) -> None:
         """Log a new objection to the members, and list it as a problem if it is one."""
-        target = self._settings().target
+        target = self.settings().target
         objection = verdict.objection
         if objection not in ("", self._objection):
             is_usual = is_usual_distrust(trust)
             level = logging.INFO if is_usual else logging.WARNING
             hint = "" if is_usual else " (allow_empty = true would write it)"
-            self._agent.logger.log(level, "%s: %s, leaving it unchanged%s", target, objection, hint)
+            self.agent.logger.log(level, "%s: %s, leaving it unchanged%s", target, objection, hint)
         self._objection = objection
         cause = f"{target} keeps an outdated list: {objection}"
         remedy = "bring a member back; allow_empty = true would write the file all the same"
         self._problem.set(NodeProblem("file", cause, remedy) if verdict.is_problem else None)
-
-
-def _as_before_failure(remembered: Member) -> Member:
-    """Return the member with healthy instances, as the member list had it before the restart.
-
-    A failed member that is listed keeps its instances' last health, but that is not stored.
-    """
-    services = tuple(
-        replace(service, health="passing") if service.health == "critical" else service
-        for service in remembered.services
-    )
-    return replace(remembered, services=services)

@@ -17,7 +17,7 @@ from typing import Literal, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 
-from serfd.features.toolkit.file_settings_view import SettingsView
+from serfd.features.toolkit.file_settings import FileSettings
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.system.storage import atomic_file
 from serfd.system.storage.disk_deadline import DiskDeadline
@@ -126,7 +126,7 @@ class FileOnDisk:
 
     async def install(
         self,
-        settings: SettingsView,
+        settings: FileSettings,
         path: str,
         *,
         old: bytes | None,

@@ -10,13 +10,14 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 
 from serfd.base.limits import Backoff
 from serfd.features.toolkit.file_digest import digests_in
 from serfd.features.toolkit.file_on_disk import FileOnDisk
-from serfd.features.toolkit.file_settings_view import SettingsView
+from serfd.features.toolkit.file_settings import FileSettings
 from serfd.features.toolkit.runs import Runs
 from serfd.features.toolkit.shared_reloads import SharedReloads, Sharer
 from serfd.features.toolkit.verifier import Verifier, VersionQuestion
@@ -38,44 +39,38 @@ class ProgramError(Exception):
         self.output = as_one_line(lines, OUTPUT_SHOWN_MAX)
 
 
+@dataclass(eq=False, repr=False)
 class FilePrograms:
     """Runs the commands of one generated file, and knows whether a reload is due."""
 
-    def __init__(
-        self,
-        agent: PluginAgent,
-        settings: Callable[[], SettingsView],
-        runs: Runs,
-        disk: FileOnDisk,
-        failed: Callable[[BaseException], None],
-    ) -> None:
-        """Run nothing yet.
+    _agent: PluginAgent
+    _settings: Callable[[], FileSettings]
+    """Returns the current settings, which may be replaced during any `await`."""
+    _runs: Runs
+    """The file's runs, each of which writes the file if needed and then calls `reload`."""
+    _disk: FileOnDisk
+    """The file as it is."""
+    _failed: Callable[[BaseException], None]
+    """Counts and lists the error of a `reload` command."""
 
-        Args:
-            agent: the plugin's agent.
-            settings: returns the current settings, which may be replaced during any `await`.
-            runs: the file's runs, each of which writes the file if needed and then calls `reload`.
-            disk: the file as it is.
-            failed: counts and lists the error of a `reload` command.
-        """
-        self._agent = agent
-        self._settings = settings
-        self._runs = runs
-        self._disk = disk
-        self._failed = failed
+    def __post_init__(self) -> None:
         self.is_reload_due = False
         self._reload_failures_in_a_row = 0
         self._write_deadline = -inf
-        self._reloads = agent.shared(SharedReloads)
+        self._reloads = self._agent.shared(SharedReloads)
         self._sharer = Sharer(
-            lambda: argv_of(settings().reload),
+            lambda: argv_of(self._settings().reload),
             # The run under way or the planned one, whichever should have written it later.
-            lambda: max(self._write_deadline, runs.begins_by + settings().check_timeout),
-            runs.hurry,
+            lambda: max(
+                self._write_deadline, self._runs.begins_by + self._settings().check_timeout
+            ),
+            self._runs.hurry,
         )
         self._digest: str | None = None
         """The digest in the file when it was last written or read; empty if it had none."""
-        self._verifier = Verifier(agent, hold=runs.progress.hold, reload=self._reload_again)
+        self._verifier = Verifier(
+            self._agent, hold=self._runs.progress.hold, reload=self._reload_again
+        )
 
     def share_reloads(self) -> None:
         """Let other files with the same `reload` command wait for this one whenever it is due."""
@@ -101,11 +96,11 @@ class FilePrograms:
         finally:
             self._write_deadline = -inf
 
-    async def check(self, settings: SettingsView, path: str) -> None:
+    async def check(self, settings: FileSettings, path: str) -> None:
         """Run the `check` command on the new file at `path`. Raises ProgramError or OSError."""
         await self._run("check", settings.check, settings.check_timeout, path)
 
-    def note_written(self, settings: SettingsView, content: bytes, *, is_new: bool) -> None:
+    def note_written(self, settings: FileSettings, content: bytes, *, is_new: bool) -> None:
         """Make the reload due, because a run with these settings has written the file.
 
         `is_new` is false if the run has only restored the content, perhaps because a reload that
@@ -157,9 +152,8 @@ class FilePrograms:
         if digest is None or is_foreign or not settings.verify or self._runs.is_stopping:
             self._verifier.close()
         else:
-            timeout = settings.check_timeout
             self._verifier.expect(
-                VersionQuestion(settings.target, settings.verify, timeout, digest)
+                VersionQuestion(settings.target, settings.verify, settings.check_timeout, digest)
             )
 
     def _reload_again(self) -> None:

@@ -15,20 +15,17 @@ after the members have changed or the file has been damaged, and repeats one tha
 """
 
 import os
-import re
 import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Any, ClassVar, Literal, TypeAlias
+from typing import Any, TypeAlias
 
-from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.python.failure import Failure
 
 from serfd.agent.arguments import checked, checks_arguments
-from serfd.agent.view.selection import NOT_WELL, lacks_tags
 from serfd.base.denials import permission_hint
 from serfd.base.problems import PRINTED, NodeProblem, ProblemSlot
 from serfd.base.text import error_message
@@ -36,19 +33,20 @@ from serfd.config.durations import Seconds
 from serfd.config.outside_secrets import without_outside_secrets
 from serfd.config.redaction import redacted
 from serfd.events import Member
-from serfd.features.toolkit.common_settings import common_settings
 from serfd.features.toolkit.file_digest import Digests
-from serfd.features.toolkit.file_members import FileMembers, selection_of
+from serfd.features.toolkit.file_members import FileMembers
 from serfd.features.toolkit.file_on_disk import FileOnDisk, content_of
 from serfd.features.toolkit.file_programs import FilePrograms, ProgramError
+from serfd.features.toolkit.file_settings import FileSettings as FileSettings
+from serfd.features.toolkit.file_settings import ServiceListSettings as ServiceListSettings
+from serfd.features.toolkit.file_settings import common_file_settings
 from serfd.features.toolkit.run_progress import Phrases
-from serfd.features.toolkit.runs import WAIT, WAIT_MAX, Runs
+from serfd.features.toolkit.runs import Runs
 from serfd.features.toolkit.verifier import url_in
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.plugin_host.api.specs import hookimpl
 from serfd.system.permissions.needs import Needs
 from serfd.system.storage.full_disk import due_to_disk
-from serfd.system.subprocesses.command import Command, argv_of
 
 RENDER_TIME_MAX = Seconds(20.0)
 """Seconds after which rendering a generated file's content is given up."""
@@ -67,111 +65,6 @@ Render: TypeAlias = Callable[[Sequence[Member], Member, bytes | None], bytes]
 there is no file). It runs in a thread, one call at a time, and may raise RenderError."""
 
 
-class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The settings common to all plugins that write files."""
-
-    _is_for_monitoring: ClassVar[bool] = False
-    """True in the plugin `prometheus_sd`, whose file also lists what has stopped working."""
-
-    target: str
-    """The file to write, an absolute path."""
-
-    tags: dict[str, str] = {}
-    """Only members with these tags: a regular expression for each whole value."""
-
-    service: str = ""
-    """Only members with a healthy instance of this service."""
-
-    exclude: tuple[str, ...] = NOT_WELL
-    """Leave out members with one of these tags."""
-
-    statuses: Annotated[
-        tuple[Literal["alive", "leaving", "left", "failed"], ...], Meta(min_length=1)
-    ] = ("alive",)
-    """Only members with one of these statuses: `alive`, `leaving`, `left`, `failed`."""
-
-    wait: Seconds = WAIT
-    """After members change, wait until they have been quiet for this long before writing."""
-
-    wait_max: Seconds = WAIT_MAX
-    """Write at most this long after the first change, even if changes continue."""
-
-    check: Command = ()
-    """A program to check a new file, `{}`; if it fails, the old file stays."""
-
-    check_timeout: Seconds = Seconds(10.0)
-    """The `check` program fails, and `verify` has no answer, if it takes longer than this."""
-
-    reload: Command = ()
-    """A program to run after the file has changed, and again until it succeeds."""
-
-    reload_timeout: Seconds = Seconds(30.0)
-    """The `reload` program fails if it takes longer than this."""
-
-    verify: Command = ()
-    """A URL or a program that shows the digest of the file that the running program uses."""
-
-    allow_empty: bool = False
-    """Write the file even if no member is selected, or no other member is alive."""
-
-    in_place: bool = False
-    """Overwrite the file instead of replacing it, for a file that is a mount point."""
-
-    mode: str = "0644"
-    """Permissions of a new file; an existing file keeps its own."""
-
-    def __post_init__(self) -> None:
-        """Check the values that types cannot describe."""
-        # A subclass may give one of these names its own meaning, so check only the shared ones.
-        if type(self) is not FileSettings:
-            _common(self).__post_init__()
-            return
-        if not os.path.isabs(self.target):
-            raise ValueError(f"target is {self.target!r}, expected an absolute path")
-        selection_of(self)
-        if not 0 <= self.wait <= self.wait_max:
-            raise ValueError("wait must not be longer than wait_max")
-        if min(self.check_timeout, self.reload_timeout) <= 0:
-            raise ValueError("check_timeout and reload_timeout must be longer than 0")
-        if self.check and not any("{}" in part for part in argv_of(self.check)):
-            raise ValueError("check must contain {} in place of the new file's path")
-        url_in(self.verify)
-        if not re.fullmatch("0?[0-7]{3}", self.mode):
-            raise ValueError(f"mode is {self.mode!r}, expected three octal digits like '0644'")
-
-
-class ServiceListSettings(FileSettings, frozen=True, kw_only=True):
-    """`FileSettings` for a file that can be about several services."""
-
-    service: str | tuple[str, ...] = ""  # type: ignore[assignment]
-    """Only members with a healthy instance of this service, or of any in this list."""
-
-    def __post_init__(self) -> None:
-        """Check the values that types cannot describe."""
-        super().__post_init__()
-        if isinstance(self.service, tuple) and not (self.service and all(self.service)):
-            raise ValueError(f"service is {list(self.service)}, expected one or more names")
-
-
-def _common(settings: FileSettings) -> FileSettings:
-    """Return only the settings that all file-writing plugins share, without a subclass's own."""
-    # These names stay serfd's even if a plugin's subclass redeclares them. A plugin may
-    # already use the name of a setting that is added later, so the list never grows.
-    shared = [
-        "target", "tags", "statuses", "wait", "wait_max", "check", "check_timeout", "reload",
-        "reload_timeout", "allow_empty", "mode",
-    ]  # fmt: skip
-    # These two are shared only if their values make sense to serfd.
-    with suppress(ValueError, TypeError, AttributeError):
-        lacks_tags(tuple(settings.exclude))
-        shared.append("exclude")
-    if isinstance(settings.in_place, bool):
-        shared.append("in_place")
-    if isinstance(settings, ServiceListSettings):
-        shared.append("service")
-    return common_settings(settings, FileSettings(target="/", exclude=()), shared)
-
-
 @checks_arguments
 class GeneratedFile:
     """A file rendered from the members, and rewritten soon after they change."""
@@ -179,7 +72,7 @@ class GeneratedFile:
     @checked
     def __init__(self, agent: PluginAgent, settings: FileSettings, render: Render) -> None:
         self._agent = agent
-        self._settings = _common(settings)
+        self._settings = common_file_settings(settings)
         self._render = render
         self.on_rendered: Callable[[], None] = lambda: None
         """Called on the loop after each successful rendering, which itself runs in a thread."""
@@ -228,7 +121,7 @@ class GeneratedFile:
     def take(self, settings: FileSettings, render: Render) -> None:
         """Switch to new settings and a new `render` function, and update the file now."""
         old = self._settings
-        new = _common(settings)
+        new = common_file_settings(settings)
         self._settings = new
         if (old.target, old.reload) != (new.target, new.reload):
             self._disk.forget_edit()
@@ -412,7 +305,7 @@ class FilePlugin:
     def needed_permissions(needs: Needs, settings: Any) -> None:
         if not isinstance(settings, FileSettings):
             return
-        file = _common(settings)
+        file = common_file_settings(settings)
         needs.file(file.target, "writes `target`", in_place=file.in_place)
         if file.check:
             folder = os.path.dirname(os.path.realpath(file.target))

@@ -1,6 +1,7 @@
 """`KeptList`: the members that a generated file keeps while none is selected."""
 
 from collections.abc import Callable, Mapping, Sequence
+from typing import Literal
 
 from msgspec.structs import replace
 
@@ -59,7 +60,9 @@ class KeptList:
             return None
         # Never an empty list, for which templates and reload commands are not prepared.
         return (
-            staying or [_as_healthy(member) for member in alive if self._may_serve(member)] or None
+            staying
+            or [with_critical_as("warning", member) for member in alive if self._may_serve(member)]
+            or None
         )
 
     def close(self) -> None:
@@ -89,10 +92,10 @@ class KeptList:
         ]
 
 
-def _as_healthy(member: Member) -> Member:
-    """Return the member with its critical instances as warnings, so that a template lists them."""
+def with_critical_as(health: Literal["passing", "warning"], member: Member) -> Member:
+    """Return the member with this health for its critical instances, so that a file lists them."""
     services = tuple(
-        replace(service, health="warning") if service.health == "critical" else service
+        replace(service, health=health) if service.health == "critical" else service
         for service in member.services
     )
     return replace(member, services=services)

@@ -147,12 +147,14 @@ class RunQueues(Generic[R]):
         self._review_backlog(dropped=0)
 
 
+@dataclass(eq=False, repr=False)
 class _Queue(Generic[R]):
     """The runs that wait for their turn, in the order of their events."""
 
-    def __init__(self, logger: logging.Logger) -> None:
+    _logger: logging.Logger
+
+    def __post_init__(self) -> None:
         self.running = 0
-        self._logger = logger
         self._waiting: deque[tuple[int, R]] = deque()
         self._dropped = 0
         """Runs dropped since the queue was last empty."""

@@ -19,6 +19,7 @@ from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.events import Member, Service
 from serfd.features.toolkit.run_progress import RunProgress, service_names
+from serfd.features.waiters import Waiters
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.system.net.timer import Timer
 
@@ -73,7 +74,7 @@ class Runs:
         self._first_unread_change_at: float | None = None
         self._work = _Work.NONE
         self._running: Deferred[Any] | None = None
-        self._has_ended: Deferred[None] | None = None
+        self._last_run = Waiters[None]()
         self._end_report = agent.report_unfinished(self._unfinished)
 
     @property
@@ -170,9 +171,8 @@ class Runs:
         self.close()
         running = self._running
         if running is not None:
-            self._has_ended = Deferred()
             try:
-                await self._has_ended
+                await self._last_run.wait()
             except CancelledError:
                 running.cancel()
                 raise
@@ -217,8 +217,7 @@ class Runs:
         previous, self._work = self._work, _Work.NONE
         self._running = None
         if previous is _Work.STOPPING:
-            if self._has_ended is not None and not self._has_ended.called:
-                self._has_ended.callback(None)
+            self._last_run.fire(None)
         elif previous is _Work.RUNNING_AND_DUE:
             self._schedule(0)
         # A change that came in the meantime has set the timer already, to an earlier time.

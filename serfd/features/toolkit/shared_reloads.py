@@ -8,8 +8,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from twisted.internet.defer import CancelledError, Deferred
+from msgspec import Struct
+from twisted.internet.defer import CancelledError
+from twisted.python.failure import Failure
 
+from serfd.features.waiters import Waiters
 from serfd.system.net.wakeup import Wakeup
 
 
@@ -32,16 +35,15 @@ class _Batch:
     timeout: float
     done: set[Sharer] = field(default_factory=set)
     """The files that have had their turn to be written, whatever the outcome."""
-    followers: list[Deferred[None]] = field(default_factory=list)
-    """One for each file that waits, except the first, which runs the command."""
+    followers: Waiters[None] = field(default_factory=Waiters)
+    """The files that wait, except the first, which runs the command."""
 
 
-class SharedReloads:
+class SharedReloads(Struct, eq=False):
     """The generated files of one process; get it from `agent.shared`."""
 
-    def __init__(self) -> None:
-        self._files: dict[Sharer, None] = {}
-        self._batches: dict[tuple[str, ...], _Batch] = {}
+    _files: dict[Sharer, None] = {}
+    _batches: dict[tuple[str, ...], _Batch] = {}
 
     def add(self, file: Sharer) -> None:
         """Let the reloads of other files wait for this one whenever it is due."""
@@ -76,10 +78,8 @@ class SharedReloads:
             # Another file is waiting to run this command. Join it: `needs_none` tells it that this
             # file has had its turn.
             batch.timeout = max(batch.timeout, timeout)
-            outcome = Deferred[None]()
-            batch.followers.append(outcome)
             self.needs_none(file)
-            return await outcome
+            return await batch.followers.wait()
         batch = self._batches[command] = _Batch(Wakeup(reactor), timeout, {file})
         try:
             try:
@@ -93,15 +93,10 @@ class SharedReloads:
         except Exception as error:
             # If this file's run was cancelled, the others get an OSError instead, and so retry.
             is_cancelled = isinstance(error, CancelledError)
-            for follower in batch.followers:
-                if not follower.called:
-                    follower.errback(
-                        InterruptedError("its reload was aborted") if is_cancelled else error
-                    )
+            shared = InterruptedError("its reload was aborted") if is_cancelled else error
+            batch.followers.fire(Failure(shared))
             raise
-        for follower in batch.followers:
-            if not follower.called:
-                follower.callback(None)
+        batch.followers.fire(None)
 
     def _hurry_others(self, command: tuple[str, ...], batch: _Batch, now: float) -> float:
         """Have the files that are due written; return the seconds that the batch may still wait."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.error import ConnectError
+from twisted.python.failure import Failure
 
 from serfd.base.limits import Backoff
 from serfd.base.problems import PRINTED, NodeProblem, ProblemSlot
@@ -117,7 +118,7 @@ class Verifier:
                 self._hold(f"{question.target} is not yet in use")
         if self._asking is None:
             self._asking = Deferred.fromCoroutine(self._follow(question))
-            _ = self._asking.addErrback(lambda failure: failure.trap(CancelledError))
+            _ = self._asking.addErrback(Failure.trap, CancelledError)
 
     def pause(self) -> None:
         """Ask nothing until the next `expect`, because the program is being reloaded."""
@@ -248,8 +249,9 @@ class Verifier:
         return shown
 
     async def _get(self, url: Url) -> bytes:
-        reactor = self._agent.reactor
-        response = await fetch(reactor, Request(url), tls=self._context, follow_redirects=False)
+        response = await fetch(
+            self._agent.reactor, Request(url), tls=self._context, follow_redirects=False
+        )
         if not 200 <= response.status < 300:
             raise _NoAnswerError(f"{url.origin} answers with status {response.status}")
         return response.body

@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from random import Random
 from typing import Any, TypeVar
 
-from msgspec import structs
+from msgspec import Struct, structs
 from twisted.internet.defer import CancelledError, Deferred, FirstError, TimeoutError, gatherResults
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -72,33 +72,30 @@ _WITHOUT_SYMPTOMS = {"settings", "clock"}
 _log = logging.getLogger("serfd.agent")
 
 
-class Doctor:
+class Doctor(Struct, eq=False):
     """Tests this node's network with other members, and lists what it finds as problems."""
 
-    def __init__(
-        self, agent: Agent, registry: Registry, gossip: GossipConfig, join: ClusterJoin, rng: Random
-    ) -> None:
-        self._agent = agent
-        self._registry = registry
-        self._gossip = gossip
-        self._join = join
-        self._rng = rng
-        self.advise: Callable[[], list[NodeProblem]] = list
-        """Returns the warnings about this node's settings. Set by the daemon."""
-        self._running = 0
-        self._examined_at = -math.inf
-        self._whole_sample_began_at = -math.inf
-        self._last_counts = (0, 0)
-        """Of symptoms, and of peers up to `SAMPLE`, at the last examination in the background."""
-        self._is_follow_up = False
-        """Whether only symptoms or a listed small MTU call for this examination, so that one visit
-        may suffice."""
-        self._member_count = 1
-        self._crowded_ticks_in_a_row = 0
-        self._symptom_interval = TROUBLE_INTERVAL
-        self._same_results_in_a_row = 0
-        self._packet_limits: dict[str, int] = {}
-        """The largest packet for each member of the last examination that lost larger ones."""
+    _agent: Agent
+    _registry: Registry
+    _gossip: GossipConfig
+    _join: ClusterJoin
+    _rng: Random
+    advise: Callable[[], list[NodeProblem]] = list
+    """Returns the warnings about this node's settings. Set by the daemon."""
+    _running: int = 0
+    _examined_at: float = -math.inf
+    _whole_sample_began_at: float = -math.inf
+    _last_counts: tuple[int, int] = (0, 0)
+    """Of symptoms, and of peers up to `SAMPLE`, at the last examination in the background."""
+    _is_follow_up: bool = False
+    """Whether only symptoms or a listed small MTU call for this examination, so that one visit
+    may suffice."""
+    _member_count: int = 1
+    _crowded_ticks_in_a_row: int = 0
+    _symptom_interval: float = TROUBLE_INTERVAL
+    _same_results_in_a_row: int = 0
+    _packet_limits: dict[str, int] = {}
+    """The largest packet for each member of the last examination that lost larger ones."""
 
     def start(self) -> None:
         """Plan tests of this node's network: once it has met other members, then periodically."""
@@ -176,7 +173,7 @@ class Doctor:
     def _begin_if_due(self) -> bool:
         """Return whether an examination in the background is due; if so, note that it begins."""
         agent = self._agent
-        problems = self._agent.problem_list
+        problems = agent.problem_list
         others = min(agent.table.present - 1, SAMPLE)
         is_put_off = self._yields_to_joins()
         if others < 1 or agent.trust is Trust.LEFT:
@@ -359,7 +356,7 @@ class Doctor:
     ) -> list[NodeProblem]:
         """Test an entry of the join list; note in `seeds` what was tested and what was not."""
         agent = self._agent
-        problems = self._agent.problem_list
+        problems = agent.problem_list
         progress(f"seed {entry}")
         try:
             addresses = await resolving.addTimeout(RESOLVE_TIMEOUT, agent.reactor, _timed_out)

@@ -56,8 +56,11 @@ def findings(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProblem]:
         _test_tcp_in,
         _test_packet_size,
         _test_large_tcp,
+        _test_loss,
+        _test_delay,
+        _test_clock,
+        _test_settings,
     ]
-    tests += [_test_loss, _test_delay, _test_clock, _test_settings]
     for test in tests:
         results = {visit.name: test(here, visit) for visit in visits}
         faults = {
@@ -90,7 +93,7 @@ def unaccepted_address(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProb
     no proof and does not belong in the node's list of problems.
     """
     seen_at = {visit.name: visit.facts.seen_at for visit in visits if visit.facts}
-    is_accepted = any(visit.has_promised_call or visit.reaches_us_by_udp for visit in visits)
+    is_accepted = any(visit.promised_calls or visit.reaches_us_by_udp for visit in visits)
     if seen_at and not is_accepted and here.advertised.host not in seen_at.values():
         host = min(seen_at.values())
         yield NodeProblem(

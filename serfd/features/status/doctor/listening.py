@@ -19,8 +19,7 @@ CONNECT_TIMEOUT = 3.0
 
 def checked_at_loopback(agent: Agent, registry: Registry) -> list[Instance]:
     """Return own instances whose check passes on loopback, but that announce another host."""
-    member = agent.member(agent.name)
-    assert member is not None
+    member = agent.me
     local = {
         (instance_id, port)
         for instance_id, host, port in registry.passing_targets()

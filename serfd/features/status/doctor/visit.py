@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
+from msgspec import Struct
 from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent
@@ -58,33 +59,36 @@ class _Moment(NamedTuple):
     monotonic: float
 
 
-class Visit:
-    """Tests the network between this node and one peer. A result of None means: not known."""
+class Visit(Struct, eq=False):
+    """Tests the network between this node and one peer. A result of None means: not known.
 
-    def __init__(self, agent: Agent, name: str, address: Address) -> None:
-        """`name` is empty for a seed."""
-        self._agent = agent
-        self.name = name
-        self.address = address
-        self.answers_tcp: bool | None = None
-        self.tcp_error = "i/o timeout"
-        self.passes_large_tcp: bool | None = None
-        self.reaches_us_by_udp: bool | None = None
-        self.reaches_us_by_tcp: bool | None = None
-        """Both are about this node's advertised address."""
-        self.pings = 0
-        """The small pings over UDP that were sent to measure loss and round trip."""
-        self.round_trip = math.inf
-        """Seconds of the fastest one."""
-        self.largest_passed: int | None = None
-        """Bytes of a datagram; 0 if less than `SIZE_MIN`."""
-        self.facts: Facts | None = None
-        self.clock_lead = 0.0
-        """Seconds by which the peer's clock is ahead."""
-        self.clock_uncertainty = math.inf
-        self._promised_calls = self._failed_connections = 0
-        self._echoed: set[int] = set()
-        """The numbers of the answered `pings`. It is a set since an ack may arrive twice."""
+    `name` is empty for a seed.
+    """
+
+    _agent: Agent
+    name: str
+    address: Address
+    answers_tcp: bool | None = None
+    tcp_error: str = "i/o timeout"
+    passes_large_tcp: bool | None = None
+    reaches_us_by_udp: bool | None = None
+    reaches_us_by_tcp: bool | None = None
+    """Both are about this node's advertised address."""
+    pings: int = 0
+    """The small pings over UDP that were sent to measure loss and round trip."""
+    round_trip: float = math.inf
+    """Seconds of the fastest one."""
+    largest_passed: int | None = None
+    """Bytes of a datagram; 0 if less than `SIZE_MIN`."""
+    facts: Facts | None = None
+    clock_lead: float = 0.0
+    """Seconds by which the peer's clock is ahead."""
+    clock_uncertainty: float = math.inf
+    promised_calls: int = 0
+    """How often the peer has agreed to call this node back."""
+    _failed_connections: int = 0
+    _echoed: set[int] = set()
+    """The numbers of the answered `pings`. It is a set since an ack may arrive twice."""
 
     @property
     def echoes(self) -> int:
@@ -95,11 +99,6 @@ class Visit:
     def answers_udp(self) -> bool:
         """Whether a packet got there, and the answer back to its source."""
         return self.echoes > 0
-
-    @property
-    def has_promised_call(self) -> bool:
-        """Whether the peer has agreed at least once to call this node back."""
-        return self._promised_calls > 0
 
     async def as_seed(self) -> None:
         """Test what a join needs."""
@@ -143,7 +142,7 @@ class Visit:
         # A `QUESTION` is a ping over TCP that also asks for `Facts` and for a call back.
         ask = partial(self._connect, Way.QUESTION)
         await self._repeat(ask, self._is_answered, times=6, gap=TCP_GAP, wait=0.5)
-        was_udp_blocked = self._promised_calls >= CALLS_MIN and not self.reaches_us_by_udp
+        was_udp_blocked = self.promised_calls >= CALLS_MIN and not self.reaches_us_by_udp
         progress(f"{self.name}: UDP")
         # The 20 tries take 19 ticks, which count towards `FIRST_ANSWER_WAIT`.
         wait = FIRST_ANSWER_WAIT - 19 * TICK
@@ -202,7 +201,7 @@ class Visit:
             return
         if not self.reaches_us_by_tcp:  # a call back proves that the question has arrived
             self.answers_tcp = bool(self.answers_tcp)
-        if self._promised_calls >= CALLS_MIN:
+        if self.promised_calls >= CALLS_MIN:
             self.reaches_us_by_udp = bool(self.reaches_us_by_udp)
             self.reaches_us_by_tcp = bool(self.reaches_us_by_tcp)
         elif self.facts is None and self.answers_udp:
@@ -350,7 +349,7 @@ class Visit:
                 self._note_round_trips(2, since=asked)  # TCP's handshake, and the ping
                 if isinstance(what, Facts):
                     self.facts = what
-                    self._promised_calls += what.calls_back
+                    self.promised_calls += what.calls_back
                     self._compare_clocks(asked, what.date)
             case str() if not what.endswith("i/o timeout"):
                 self.tcp_error = what

@@ -9,8 +9,6 @@ repeats that question, and `OutcomeTally` judges the answers.
 Words:
 
     survey       one question to many members. Nothing is sent or kept while nobody asks.
-                 `LongTopic` fills in a question's `serial` and `offset`, to fetch a long answer in
-                 parts.
     outcome      what one plugin has done with one event: handled it, failed, and so on
     caller       the member that handles an event for all, if the plugin has the setting `once`
     reminder     a note about a plugin's events that wait for a person

@@ -5,9 +5,7 @@ docs/spec/deploys.md has the messages.
 """
 
 from collections.abc import Callable
-from typing import Annotated
 
-from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from serfd.agent.agent import Agent
@@ -15,20 +13,19 @@ from serfd.agent.asking import NoAnswer
 from serfd.agent.surveys import LongTopic, SharedSurvey
 from serfd.base.bounded import BoundedMap
 from serfd.base.problems import Retraction
-from serfd.events import Status
+from serfd.features.status.long_question import LongQuestion
 from serfd.features.status.overview.cluster_deploys import (
     ClusterDeploys,
     DeployRecord,
     ServiceDeploys,
 )
+from serfd.features.status.overview.reports import askable
 
 SERVICES_MAX = 256
 """Services whose deploys plugins may report at a time; one more pushes out the oldest."""
 
 
-class _Ask(Struct, frozen=True, array_like=True):
-    serial: int = 0
-    offset: Annotated[int, Meta(ge=0)] = 0
+class _Ask(LongQuestion, frozen=True):
     service: str = ""
     """The service whose records are wanted. If it is empty, the answer has each service's newest
     record, without the members."""
@@ -51,7 +48,7 @@ class DeploySurvey:
         self._reported[retraction] = deploys
         return retraction
 
-    def _reply(self, member: str, ask: _Ask) -> list[ServiceDeploys]:
+    def _reply(self, _: str, ask: _Ask) -> list[ServiceDeploys]:
         if ask.service:
             return [report for report in self._reported.values() if report.service == ask.service]
         return [
@@ -60,13 +57,9 @@ class DeploySurvey:
         ]
 
     async def _survey(self) -> ClusterDeploys:
-        agent = self._agent
-        present = (Status.ALIVE, Status.LEAVING)
-        members = {peer.name: peer.status for peer in agent.members()}
-        asked = [
-            name for name, status in members.items() if status in present or name == agent.name
-        ]
-        answers = await self._topic.survey(asked, _Ask())
+        members = self._agent.members()
+        known = {member.name for member in members}
+        answers = await self._topic.survey(askable(members, self._agent.name), _Ask())
         reports: dict[str, dict[str, ServiceDeploys]] = {}
         for member, answer in sorted(answers.items()):
             for reported in () if isinstance(answer, NoAnswer) else answer:
@@ -82,7 +75,7 @@ class DeploySurvey:
             deploys = await self._records(service, by_member, silent)
             services.append(ServiceDeploys(service, versions, deploys))
             named = {name for deploy in deploys for name in (*deploy.members, *deploy.left_out)}
-            unreported_members.update(name for name in named - by_member.keys() if name in members)
+            unreported_members.update(name for name in named - by_member.keys() if name in known)
         return ClusterDeploys(services, sorted(unreported_members), sorted(silent))
 
     async def _records(

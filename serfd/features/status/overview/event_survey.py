@@ -5,9 +5,9 @@ listing of the failed, running and waiting events. docs/spec/outcomes.md has the
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Annotated, Any, NamedTuple
+from typing import Any, NamedTuple
 
-from msgspec import Meta, Struct, to_builtins
+from msgspec import Struct, to_builtins
 from msgspec.structs import replace
 
 from serfd.agent.agent import Agent
@@ -17,6 +17,7 @@ from serfd.agent.surveys import LongTopic
 from serfd.base.errors import CommandError
 from serfd.base.text import cut
 from serfd.events import Status, UserEvent
+from serfd.features.status.long_question import LongQuestion
 from serfd.protocol.serf.choices import chosen_among
 from serfd.protocol.serf.user_events import event_digest
 
@@ -39,16 +40,12 @@ _NOT_CHOSEN = PluginOutcome(
 _MORE = "more events; run serfctl deliveries PLUGIN there"
 
 
-class _OutcomeAsk(Struct, frozen=True, array_like=True):
-    serial: int = 0
-    offset: Annotated[int, Meta(ge=0)] = 0
+class _OutcomeAsk(LongQuestion, frozen=True):
     digest: bytes = b""
     name: str = ""
 
 
-class _ListingAsk(Struct, frozen=True, array_like=True):
-    serial: int = 0
-    offset: Annotated[int, Meta(ge=0)] = 0
+class _ListingAsk(LongQuestion, frozen=True):
     plugin: str = ""
 
 
@@ -181,8 +178,7 @@ class EventSurvey:
         if not question.digest:  # the asker only wants to know who answers
             return ChosenOutcomes(None, {}, [])
         is_chosen = self._agent.event_intake.was_chosen(question.digest)
-        me = self._agent.member(self._agent.name)
-        tags = dict(me.tags) if me and is_chosen is None else {}
+        tags = dict(self._agent.me.tags) if is_chosen is None else {}
         outcomes = [_NOT_CHOSEN] if is_chosen is False else self._own_outcomes(asker, question)
         return ChosenOutcomes(is_chosen, tags, outcomes)
 

@@ -10,11 +10,11 @@ can vouch for makes the result unknown. docs/spec/outcomes.md has the rules.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from enum import StrEnum
 from math import inf
 from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from serfd.agent.asking import NoAnswer
@@ -60,19 +60,18 @@ class OutcomeRow(NamedTuple):
     outcome: PluginOutcome
 
 
-@dataclass
-class _Respondent:
+class _Respondent(Struct, eq=False):
     is_new: bool
     """Whether it has joined since the send, and has not been seen to get the event."""
     expected_until: float = -inf
     """Until when it is awaited if it is not among the living."""
-    outcomes: dict[str, PluginOutcome] = field(default_factory=dict)
+    outcomes: dict[str, PluginOutcome] = {}
     """By plugin; that of "" is about the whole member."""
-    plugins_seen_running: set[str] = field(default_factory=set)
+    plugins_seen_running: set[str] = set()
     """One of these may wait again, or forget the run."""
-    lost_runs: set[str] = field(default_factory=set)
+    lost_runs: set[str] = set()
     """The plugins that were running, and then gave no report of that run."""
-    waited: dict[str, PluginOutcome] = field(default_factory=dict)
+    waited: dict[str, PluginOutcome] = {}
     """The waiting plugins of its last answer that was about plugins alone."""
     has_repeated_answer: bool = False
     is_living: bool = False

@@ -4,9 +4,7 @@ This serves `serfctl status -all`. docs/spec/questions.md has the messages.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Annotated
 
-from msgspec import Meta, Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
@@ -16,20 +14,26 @@ from serfd.agent.outages.outage import UNMET
 from serfd.agent.surveys import LongTopic, SharedSurvey
 from serfd.base.bounded import BoundedMap
 from serfd.base.problems import Causes, NodeProblem, Retraction
+from serfd.base.text import cut
 from serfd.events import Status
 from serfd.features.services.registry import Registry
-from serfd.features.status.overview.cluster_status import ClusterProblem, ClusterStatus
+from serfd.features.status.long_question import LongQuestion
+from serfd.features.status.overview.cluster_status import ClusterNote, ClusterProblem, ClusterStatus
 from serfd.features.status.overview.deploys import DeploySurvey
-from serfd.features.status.overview.reminders import ReminderSurvey
-from serfd.features.status.overview.reports import DeployStep, MemberReport, conclude, own_report
+from serfd.features.status.overview.reports import (
+    DeployStep,
+    MemberReport,
+    askable,
+    conclude,
+    own_report,
+)
 
 DEPLOYS_MAX = 1024
 """Steps of deploys that plugins may report at a time; one more pushes out the oldest."""
-
-
-class _Ask(Struct, frozen=True, array_like=True):
-    serial: int = 0
-    offset: Annotated[int, Meta(ge=0)] = 0
+REMINDERS_MAX = 64
+"""The most notes of one member in `serfctl status -all`."""
+TEXT_MAX = 500
+"""The most characters of another member's note."""
 
 
 class Overview:
@@ -39,13 +43,15 @@ class Overview:
         self._agent = agent
         self._registry = registry
         self._deploy_steps: BoundedMap[Retraction, DeployStep] = BoundedMap(DEPLOYS_MAX)
-        self._topic = LongTopic(agent, "/status", _Ask, MemberReport, self._reply)
+        self._topic = LongTopic(agent, "/status", LongQuestion, MemberReport, self._reply)
         self.read = SharedSurvey(self._survey).read
         """Returns the cluster's status. Silent members delay it by about a second in all."""
         self._past_deploys = DeploySurvey(agent)
         self.read_deploys = self._past_deploys.read
         self.report_deploys = self._past_deploys.report
-        self._reminder_survey = ReminderSurvey(agent)
+        self._reminders = LongTopic(
+            agent, "/reminders", LongQuestion, list[str], self._own_reminders
+        )
 
     def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
         """List this node's step in a deploy until the result is called."""
@@ -53,23 +59,19 @@ class Overview:
         self._deploy_steps[retraction] = DeployStep(run, job, step)
         return retraction
 
-    def _reply(self, member: str, ask: _Ask) -> MemberReport:
-        agent = self._agent
+    def _reply(self, *_: object) -> MemberReport:
         deploys = [*self._deploy_steps.values()]
-        return own_report(agent.problems(), self._registry, deploys, agent.outages.expected)
+        return own_report(
+            self._agent.problems(), self._registry, deploys, self._agent.outages.expected
+        )
 
     async def _survey(self) -> ClusterStatus:
         agent = self._agent
-        present = (Status.ALIVE, Status.LEAVING)
         members = list(agent.members())
-        asked = [
-            member.name
-            for member in members
-            if member.status in present or member.name == agent.name
-        ]
+        asked = askable(members, agent.name)
         # Both surveys wait for silent members at the same time.
-        notes = Deferred.fromCoroutine(self._reminder_survey.survey(asked))
-        answers = await self._topic.survey(asked, _Ask())
+        notes = Deferred.fromCoroutine(self._notes(asked))
+        answers = await self._topic.survey(asked, LongQuestion())
         status = conclude(members, self._without_leavers(answers), agent.outages.expected)
         # A member may report that a service which it expects is down. That becomes one of this
         # node's outages, even if this node's settings do not expect the service.
@@ -97,6 +99,19 @@ class Overview:
             doubt=doubt,
         )
         return replace(status, problems=_with_listed_causes(status), notes=await notes)
+
+    def _own_reminders(self, *_: object) -> list[str]:
+        return [reminder.text for reminder in self._agent.plugin_host.reminders()[:REMINDERS_MAX]]
+
+    async def _notes(self, asked: list[str]) -> list[ClusterNote]:
+        """Return the members' reminders. Equal ones are listed once."""
+        answers = await self._reminders.survey(asked, LongQuestion())
+        members_by_text: dict[str, list[str]] = {}
+        for name, answer in sorted(answers.items()):
+            if not isinstance(answer, NoAnswer):
+                for text in answer[:REMINDERS_MAX]:
+                    members_by_text.setdefault(cut(text, TEXT_MAX), []).append(name)
+        return [ClusterNote(text, members) for text, members in members_by_text.items()]
 
     def _without_leavers(
         self, answers: Mapping[str, MemberReport | NoAnswer]

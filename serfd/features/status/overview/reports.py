@@ -8,7 +8,7 @@ from msgspec import Struct
 from serfd.agent.asking import NoAnswer
 from serfd.agent.outages.outage import UNMET
 from serfd.base.problems import NodeProblem, printable, urgency, with_printable_text
-from serfd.events import Member, health_in
+from serfd.events import Member, Status, health_in
 from serfd.features.services.definitions import NODE
 from serfd.features.services.registry import Registry
 from serfd.features.services.withdrawals import WHOLE_NODE
@@ -51,6 +51,12 @@ class MemberReport(Struct, frozen=True, omit_defaults=True):
     """How many entries the three lists lack because of `LISTED_MAX`."""
     unmet: dict[str, int] = {}
     """How many instances the member expects of each service of which it reports too few."""
+
+
+def askable(members: Sequence[Member], me: str) -> list[str]:
+    """Return the names of the living members, and of this node even if it has left."""
+    living = (Status.ALIVE, Status.LEAVING)
+    return [member.name for member in members if member.status in living or member.name == me]
 
 
 def own_report(

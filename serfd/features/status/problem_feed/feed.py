@@ -5,10 +5,10 @@ changed. So a cluster without problems costs no packet.
 """
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Annotated, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from zlib import crc32
 
-from msgspec import Meta, Struct
+from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 
@@ -17,8 +17,9 @@ from serfd.agent.asking import NoAnswer
 from serfd.agent.listeners import Listeners
 from serfd.agent.surveys import LongTopic, SharedSurvey
 from serfd.agent.view.watches import Watch
-from serfd.base.problems import NodeProblem, printable
+from serfd.base.problems import NodeProblem, with_printable_text
 from serfd.events import Member, Status, health_in
+from serfd.features.status.long_question import LongQuestion
 from serfd.features.status.problem_feed.beacon import ANNOUNCED_MAX, AgedProblem, Beacon, digest_of
 from serfd.features.status.problem_feed.member_problems import (
     MemberProblem,
@@ -43,11 +44,6 @@ _OF_A_SILENT_MEMBER = NodeProblem(
 )
 
 
-class _Ask(Struct, frozen=True, array_like=True):
-    serial: int = 0
-    offset: Annotated[int, Meta(ge=0)] = 0
-
-
 class _Answer(Struct, frozen=True):
     problems: list[AgedProblem] = []
 
@@ -69,14 +65,15 @@ class ProblemFeed:
         self._topic = LongTopic(
             agent,
             "/problems",
-            _Ask,
+            LongQuestion,
             _Answer,
             lambda *_: _Answer(self._beacon.read_now()),
         )
-        self._survey = SharedSurvey(self._collect)
+        self.read = SharedSurvey(self._collect).read
+        """Returns the problems of the living members; silent ones cost about a second."""
         self._last_answers: dict[str, _LastAnswer] = {}
         self._listeners: Listeners[[]] = Listeners()
-        self._notice = Timer(agent.reactor, self._notify)
+        self._notice = Timer(agent.reactor, self._listeners.call)
         self._critical_members = Watch(agent.watches, _is_critical, trusted=False)
         """A member whose tags are full announces no problems, but its health shows a failure."""
         signs.on_change = self._signs_changed
@@ -111,10 +108,6 @@ class ProblemFeed:
             self._signs.problems or self._critical_members.by_name or self._beacon.announced()
         )
 
-    def read(self) -> "Deferred[MemberProblems]":
-        """Return the problems of the living members; silent ones cost about a second."""
-        return self._survey.read()
-
     def stop(self) -> None:
         """End the timers, because the daemon stops."""
         self._signs.on_change = None
@@ -132,12 +125,8 @@ class ProblemFeed:
         self._notice.set_within(0)
         return succeed(None)
 
-    def _notify(self) -> None:
-        self._listeners.call()
-
     async def _collect(self) -> MemberProblems:
         """Ask this node and the members with a new digest; return all cached problems."""
-        agent = self._agent
         # An announced digest replaces `_CRITICAL`. A member with neither has no problem any more.
         digests = dict.fromkeys(self._critical_members.by_name, _CRITICAL) | self._signs.problems
         heard = self._last_answers = {
@@ -149,8 +138,10 @@ class ProblemFeed:
             if name not in heard or heard[name].digest != digest
         ]
         # The dict serves as an ordered set of the members to ask.
-        answers = await self._topic.survey({agent.name: None, **dict.fromkeys(changed)}, _Ask())
-        now = agent.reactor.seconds()
+        answers = await self._topic.survey(
+            {self._agent.name: None, **dict.fromkeys(changed)}, LongQuestion()
+        )
+        now = self._agent.reactor.seconds()
         silent = []
         for name, answer in answers.items():
             if isinstance(answer, _Answer):
@@ -184,18 +175,8 @@ def _problems_of(member: str, heard: _LastAnswer, now: float) -> Iterator[Member
 
 def _checked(aged: AgedProblem) -> AgedProblem:
     """Return another member's problem with texts that are short and printable."""
-    received = aged.problem
-    kind, cause, remedy, subject = map(
-        printable, (received.kind, received.cause, received.remedy, received.subject)
-    )
-    problem = replace(
-        received,
-        kind=kind,
-        cause=cause,
-        remedy=remedy,
-        subject=subject or kind,
-        due_to=printable(received.due_to),
-    )
+    problem = with_printable_text(aged.problem, aged.problem.nodes)
+    problem = replace(problem, subject=problem.subject or problem.kind)
     return AgedProblem(problem, max(0.0, aged.age))
 
 

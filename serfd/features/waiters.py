@@ -1,0 +1,31 @@
+"""`Waiters`: several callers that wait for one outcome."""
+
+from typing import Generic, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+T = TypeVar("T")
+
+
+class Waiters(Generic[T]):
+    """Gives each caller a Deferred of its own, so that cancelling one ends only that wait.
+
+    Unlike with a `Wakeup`, the callers go on at once, inside `fire`.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: list[Deferred[T]] = []
+
+    def wait(self) -> "Deferred[T]":
+        """Wait for the next `fire`."""
+        waiter: Deferred[T] = Deferred(self._waiting.remove)
+        self._waiting.append(waiter)
+        return waiter
+
+    def fire(self, outcome: T | Failure) -> None:
+        """End the waits that have begun so far."""
+        waiting, self._waiting = self._waiting, []
+        # A caller that goes on may cancel a later one, which then leaves this list.
+        while waiting:
+            waiting.pop(0).callback(outcome)
