@@ -8,10 +8,11 @@ from plugins.runner.deploys import status_poll
 from plugins.webhook import questions as webhook
 from serfd.agent import surveys
 from serfd.features.failover.operations import questions as resources
+from serfd.features.failover.operations.resources import Resources
 from serfd.features.services.drain.topic import DRAINS
 from serfd.protocol.wire.drain_messages import Count, Counted
 
-RESOURCES = resources.ResourceQuestions(Mock(), Mock())._topic._topic
+RESOURCES = Resources(Mock())._topic._topic
 
 
 @pytest.mark.parametrize(

@@ -240,14 +240,14 @@ class OneCaller:
         # `give_up_after` counts from the first of the failed calls in a row. After that time the
         # node votes as unfit for a while, so that a fit member takes the lease.
         giving_up.note(is_trying=is_failing, has_succeeded=has_succeeded, has_failed=is_failing)
-        if is_failing and giving_up.is_resting and not self.awaits_recovery:
+        if is_failing and giving_up.is_backing_off and not self.awaits_recovery:
             self.awaits_recovery = True
             self._agent.logger.info(
                 "%s: its calls have failed for %g s; leaving it to another member, if there is one",
                 self._name,
                 giving_up.after,
             )
-        self._owners.vote_as_unfit(self._name, is_unfit=giving_up.is_resting)
+        self._owners.vote_as_unfit(self._name, is_unfit=giving_up.is_backing_off)
         # A member that has given up must not take the lease from one whose calls work.
         self._owners.hold_back(self._name, is_held_back=giving_up.has_given_up)
 

@@ -1,6 +1,7 @@
 """`BatchedCall`: lets the results of many checks share one announcement."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
 from serfd.base.limits import Bucket
@@ -12,6 +13,7 @@ ANNOUNCEMENT_BURST = 5.0
 wait for at most a tenth of a second, and are announced together."""
 
 
+@dataclass(eq=False, repr=False)
 class BatchedCall:
     """Calls a function on request: at once, unless requests come in a flood.
 
@@ -19,11 +21,12 @@ class BatchedCall:
     checks start, or fail for the same reason, one for each of them would stall the daemon.
     """
 
-    def __init__(self, clock: Any, function: Callable[[], None]) -> None:
-        self._clock = clock
-        self._function = function
+    _clock: Any
+    _function: Callable[[], None]
+
+    def __post_init__(self) -> None:
         self._allowance = Bucket(ANNOUNCEMENT_RATE, ANNOUNCEMENT_BURST)
-        self._planned = Timer(clock, self._call_planned)
+        self._planned = Timer(self._clock, self._call_planned)
 
     def request(self) -> None:
         """Call the function now or, during a flood of requests, within a tenth of a second."""

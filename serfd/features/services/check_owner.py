@@ -6,6 +6,7 @@ adapter offers them for the checks that the daemon runs itself.
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -23,26 +24,24 @@ Record: TypeAlias = Callable[[str, str], None]
 """Adds an entry to the history: its kind and its text."""
 
 
+@dataclass(eq=False, repr=False)
 class NodeCheckOwner:
-    """A `CheckOwner` for the checks of all services, or for those of one plugin."""
+    """A `CheckOwner` for the checks of all services, or for those of one plugin.
 
-    def __init__(
-        self,
-        node: RunningNode,
-        record: Record,
-        logger: logging.Logger,
-        metric_name: Callable[[str], str],
-    ) -> None:
-        """`metric_name` returns the full name of a metric such as `checks` or `failed`."""
-        self._node = node
-        self._metric_name = metric_name
-        self.reactor = node.reactor
-        self.random = node.random
-        self.wall_clock = node.wall_clock
-        self.in_thread = node.in_thread
-        self.report_problem = node.report_problem
-        self.record = record
-        self.logger = logger
+    `metric_name` returns the full name of a metric such as `checks` or `failed`.
+    """
+
+    _node: RunningNode
+    record: Record
+    logger: logging.Logger
+    _metric_name: Callable[[str], str]
+
+    def __post_init__(self) -> None:
+        self.reactor = self._node.reactor
+        self.random = self._node.random
+        self.wall_clock = self._node.wall_clock
+        self.in_thread = self._node.in_thread
+        self.report_problem = self._node.report_problem
         self.metrics = self
 
     def rounds(self, changed: Callable[[str], None], *, rate: float, file: Path | None) -> "Rounds":

@@ -19,7 +19,6 @@ from serfd.features.services.checks.verdict import Health
 from serfd.features.services.definitions import NODE
 from serfd.system.net.timer import Timer
 from serfd.system.storage.outdated_files import set_aside
-from serfd.system.storage.state_file import StateFile
 from serfd.system.subprocesses.pid_file import boot_id
 
 T = TypeVar("T")
@@ -61,8 +60,7 @@ class LastResults(Generic[T]):
         self._has_file = path is not None
         self._is_stopped = False
         self._renewal = Timer(node.reactor, self._save)
-        self._file = StateFile(path, self._as_stored, node.in_thread, node.reactor)
-        self._file.problem.connect(node.report_problem)
+        self._file = node.state_file(path, self._as_stored)
         self.expires_at = 0.0
         """When the results that serfd's previous run stored expire, in seconds on the reactor's
         clock."""
@@ -126,8 +124,10 @@ class LastHealth:
         """Read the statuses that the checks had in serfd's previous run from the file at `path`."""
         self._results = LastResults(node, path, Health)
         self._taken: set[str] = set()
-        self._of_checks: Mapping[str, Health] = {}
-        self._of_node: Mapping[str, Health] = {}
+        self._of_checks: dict[str, Health] = {}
+        self._of_node: dict[str, Health] = {}
+        self.stop = self._results.stop
+        """Stores the time at which serfd stops; fires when the file is written."""
 
     def take(self, check: str) -> Health | None:
         """Return a check's status from before serfd's restart; None if it is unknown or critical.
@@ -143,16 +143,12 @@ class LastHealth:
     def note_checks(self, statuses: Mapping[str, Health]) -> None:
         """Store the current statuses of the registry's checks."""
         self._of_checks = _healthy(statuses)
-        self._results.store_for_next_run({**self._of_checks, **self._of_node})
+        self._results.store_for_next_run(self._of_checks | self._of_node)
 
     def note_node(self, status: Health) -> None:
         """Store the status that the checks of plugins now give the node."""
         self._of_node = _healthy({NODE: status})
-        self._results.store_for_next_run({**self._of_checks, **self._of_node})
-
-    def stop(self) -> Deferred[str]:
-        """Store the time at which serfd stops; fires when the file is written."""
-        return self._results.stop()
+        self._results.store_for_next_run(self._of_checks | self._of_node)
 
 
 def _healthy(statuses: Mapping[str, Health]) -> dict[str, Health]:

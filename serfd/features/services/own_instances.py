@@ -1,6 +1,7 @@
 """`OwnInstances`: turns this node's `Definitions` into the `Service` values that it announces."""
 
 from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -11,25 +12,22 @@ from serfd.features.services.definitions import Definitions, changed_keys
 from serfd.features.services.node_health import MAINTENANCE
 
 
-class OwnInstances:
+class OwnInstances(NamedTuple):
     """This node's instances at one moment; a change makes a new `OwnInstances`.
 
     An instance that has not changed stays the same object, which compares fast.
     """
 
-    def __init__(self) -> None:
-        self.defined = Definitions()
-        self.checks: dict[str, list[str]] = {}
-        """The ids of the checks, by instance; those of the whole node have the key "" (`NODE`)."""
-        self.as_if_passing: dict[str, Service] = {}
-        """Sorted by id, so that equal hosts are equal."""
+    defined: Definitions = Definitions()
+    checks: Mapping[str, list[str]] = {}
+    """The ids of the checks, by instance; those of the whole node have the key "" (`NODE`)."""
+    as_if_passing: Mapping[str, Service] = {}
+    """Sorted by id, so that equal hosts are equal."""
 
     def changed_to(self, defined: Definitions) -> "OwnInstances":
         """Return the `OwnInstances` for `defined`, rebuilding only the instances that differ."""
-        after = OwnInstances()
-        after.defined = defined
-        after.checks = self.checks.copy()
-        passing = self.as_if_passing.copy()
+        checks = dict(self.checks)
+        passing = dict(self.as_if_passing)
         changed = changed_keys(self.defined.checks, defined.checks)
         with_changed_checks = {
             version.checks[check].instance
@@ -38,19 +36,22 @@ class OwnInstances:
             if check in version.checks
         }
         for instance in with_changed_checks:
-            after.checks.pop(instance, None)
+            checks.pop(instance, None)
         for check, (instance, _, _) in defined.checks.items():
             if instance in with_changed_checks:
-                after.checks.setdefault(instance, []).append(check)
+                checks.setdefault(instance, []).append(check)
         for instance in with_changed_checks.union(
             changed_keys(self.defined.instances, defined.instances)
         ):
             if instance in defined.instances:
-                passing[instance] = after._service(instance)
+                settings = defined.instances[instance]
+                ids = tuple(sorted(checks.get(instance, ())))
+                passing[instance] = Service(
+                    id=instance, name=settings.name, checks=ids, **declared_fields(settings)
+                )
             else:
                 passing.pop(instance, None)
-        after.as_if_passing = {instance: passing[instance] for instance in sorted(passing)}
-        return after
+        return OwnInstances(defined, checks, dict(sorted(passing.items())))
 
     def with_health(
         self,
@@ -69,7 +70,7 @@ class OwnInstances:
         healths = {
             self.defined.checks[check].instance: status.text for status, check in sorted(unwell)
         }
-        services = self.as_if_passing.copy()
+        services = dict(self.as_if_passing)
         for instance, health in (healths | dict.fromkeys(in_maintenance, MAINTENANCE)).items():
             if instance in services:
                 services[instance] = replace(services[instance], health=health)
@@ -77,8 +78,3 @@ class OwnInstances:
             if instance in services and services[instance].health != MAINTENANCE:
                 services[instance] = replace(services[instance], health="critical", has_ended=True)
         return list(services.values())
-
-    def _service(self, instance: str) -> Service:
-        settings = self.defined.instances[instance]
-        checks = tuple(sorted(self.checks.get(instance, ())))
-        return Service(id=instance, name=settings.name, checks=checks, **declared_fields(settings))

@@ -103,8 +103,7 @@ class Provisions:
             return others
         self._refused = {key: entry.fault for key, entry in self._entries.items() if entry.fault}
         valid = {key: entry.definitions for key, entry in self._entries.items() if not entry.fault}
-        keys = sorted(valid, key=lambda key: self._priority(key, valid[key]))
-        keys = self._without_taken_ids(keys, others)
+        keys = self._without_taken_ids(sorted(valid, key=self._priority), others)
 
         def lack_of_room(count: int) -> str:
             try:
@@ -201,9 +200,10 @@ class Provisions:
             return _Entry(provided, Definitions(), str(error))
         return _Entry(provided, found)
 
-    def _priority(self, key: _Key, definitions: Definitions) -> tuple[float, _Key]:
+    def _priority(self, key: _Key) -> tuple[float, _Key]:
         """Return the key that sorts instances in the order in which `admit` gives them room."""
-        if self._entries[key].provided.has_ended:
+        provided, definitions, _ = self._entries[key]
+        if provided.has_ended:
             return inf, key
         before = self._admitted.get(key)
         # An instance that was admitted with the same settings ranks as 0, or as 1 if its checks

@@ -45,14 +45,12 @@ class Registrations:
         self._last_checked_for_room = self.instances
         """Kept because these instances are usually taken next."""
         # This one has no file; `resume` replaces it.
-        self._last_provisions = LastProvisions(node, None, self.provisions, self._admit_provided)
+        self._last_provisions = LastProvisions(node, None, self.provisions, self._refresh)
 
     def resume(self, state_dir: Path | None) -> None:
         """Read what plugins had provided before a restart of serfd. Call `declare` next."""
         path = None if state_dir is None else state_dir / last_provisions.FILE
-        self._last_provisions = LastProvisions(
-            self._node, path, self.provisions, self._admit_provided
-        )
+        self._last_provisions = LastProvisions(self._node, path, self.provisions, self._refresh)
 
     def stop(self) -> Deferred[Any]:
         """Store the provided instances that outlast a restart; fires when that is done."""
@@ -61,7 +59,7 @@ class Registrations:
     def follow_address(self) -> None:
         """Point the checks that have only a path at the node's address, if that has changed."""
         if self._member_ip() != self._ip:
-            self._take(self._configured, self.registered)
+            self._refresh()
 
     # The configuration.
 
@@ -125,7 +123,7 @@ class Registrations:
     def provide(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> dict[str, str]:
         """Replace all instances of a plugin, and return the reason for each one that is refused."""
         if self.provisions.replace(plugin, instances):
-            self._admit_provided()
+            self._refresh()
         self._last_provisions.provided(plugin)
         return self.provisions.refusals(plugin)
 
@@ -137,17 +135,15 @@ class Registrations:
 
     # Steps.
 
-    def _admit_provided(self) -> None:
+    def _refresh(self) -> None:
         self._take(self._configured, self.registered)
 
     def _change(self, registered: Definitions) -> None:
         """Replace the registered definitions; raise CommandError if they clash or do not fit."""
         configured = self._configured
-        instances = registered.instances.keys()
-        checks = registered.checks.keys()
-        _refuse_configured("instance", instances, configured.instances)
-        _refuse_configured("check", checks, configured.checks)
-        self.provisions.refuse_change(instances, checks)
+        _refuse_configured("instance", registered.instances, configured.instances)
+        _refuse_configured("check", registered.checks, configured.checks)
+        self.provisions.refuse_change(registered.instances, registered.checks)
         self._check_room(registered.together_with(configured, self.provisions.definitions))
         self._take(configured, registered)
 

@@ -16,7 +16,7 @@ from serfd.events import Service
 from serfd.features.services.definitions import NODE
 from serfd.features.services.maintenance import Maintenance
 from serfd.features.services.returns import Returns
-from serfd.features.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Scope, Withdrawal
+from serfd.features.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Withdrawal
 from serfd.system.net.timer import Timer
 
 
@@ -133,8 +133,9 @@ class ReturnLimit:
         if self._is_held_by_person(NODE):
             return
         for withdrawal in withdrawals:
-            is_overdue = _key(withdrawal) in self._overdue
-            if not is_overdue or self._has_attended_withdrawal(withdrawal.scope):
+            if _key(withdrawal) not in self._overdue:
+                continue
+            if not all(other.is_unattended for other in withdrawals.of(withdrawal.scope)):
                 continue
             if self._returns.may_wait_as_standby(withdrawal):
                 continue
@@ -154,16 +155,10 @@ class ReturnLimit:
     def _is_held_by_person(self, instance: str) -> bool:
         return "operator" in self._maintenance.authors(instance)
 
-    def _has_attended_withdrawal(self, scope: Scope) -> bool:
-        return not all(
-            withdrawal.is_unattended for withdrawal in self._maintenance.withdrawals.of(scope)
-        )
-
     def _problem(self, withdrawal: Withdrawal, away: list[str]) -> NodeProblem:
         name = withdrawal.scope.name
         if withdrawal.is_ending:
-            fault = next(filter(None, map(self._returns.why_not_ready, away)), "it has no instance")
-            why = fault
+            why = next(filter(None, map(self._returns.why_not_ready, away)), "it has no instance")
             action = "repair it"
         elif withdrawal.author == "shutdown":
             why = "serfd has not been restarted"

@@ -4,7 +4,10 @@ The `Registry` calls `review` after it has updated the statuses of the checks.
 """
 
 from collections.abc import Callable
+from itertools import filterfalse
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from serfd.features.services.definitions import NODE
 from serfd.features.services.maintenance import Maintenance
@@ -23,28 +26,23 @@ class _LatestDeploy(NamedTuple):
     """The instances that had exited before the deploy began, and have not been started since."""
 
 
-class Returns:
-    """Decides when an instance, a service or the whole node comes back from maintenance."""
+class Returns(Struct, eq=False):
+    """Decides when an instance, a service or the whole node comes back from maintenance.
 
-    def __init__(
-        self,
-        registrations: Registrations,
-        checks: Checks,
-        maintenance: Maintenance,
-        store: Callable[[], None],
-    ) -> None:
-        """`store` is called after each change of `maintenance`."""
-        self._registrations = registrations
-        self._checks = checks
-        self._maintenance = maintenance
-        self._store = store
-        self.health_tag_users: list[object] = []
-        """One entry for each resource that this node cannot take while it has health=maint."""
-        self.may_hold_resources = False
-        """Whether a plugin has had a resource, such as a unit or an address, since the start."""
-        self.expected_providers: set[str] = set()
-        """The plugins whose first instances the node's return waits for."""
-        self._deploys: dict[Scope, _LatestDeploy] = {}
+    `store` is called after each change of `maintenance`.
+    """
+
+    _registrations: Registrations
+    _checks: Checks
+    _maintenance: Maintenance
+    _store: Callable[[], None]
+    health_tag_users: list[object] = []
+    """One entry for each resource that this node cannot take while it has health=maint."""
+    may_hold_resources: bool = False
+    """Whether a plugin has had a resource, such as a unit or an address, since the start."""
+    expected_providers: set[str] = set()
+    """The plugins whose first instances the node's return waits for."""
+    _deploys: dict[Scope, _LatestDeploy] = {}
 
     def note_withdrawal(self, withdrawal: Withdrawal) -> None:
         """Remember which instances have exited already, if this withdrawal begins a deploy."""
@@ -115,10 +113,7 @@ class Returns:
         return steps == {VERSION_UNKNOWN}
 
     def _instances_in_service(self) -> list[str]:
-        authors = self._maintenance.authors
-        return [
-            instance for instance in self._registrations.defined.instances if not authors(instance)
-        ]
+        return list(filterfalse(self._maintenance.authors, self._registrations.defined.instances))
 
     def _review_shutdown(self, shutdown: Withdrawal) -> None:
         """After a reboot, end the whole node's maintenance once the node's own checks pass.
@@ -137,7 +132,7 @@ class Returns:
         # look at its checks. So it is judged here too, and gets its own withdrawal if it fails.
         unversioned = filter(self._only_awaits_version, self._registrations.defined.instances)
         instances = [*self._instances_in_service(), *unversioned]
-        failing = [instance for instance in instances if self._checks.fault(instance)]
+        failing = list(filter(self._checks.fault, instances))
         passing = set(instances).difference(failing)
         # The node is ready if nothing fails, or if something passes and only exited instances fail.
         # Those may yet be started, so they get withdrawals of their own too.

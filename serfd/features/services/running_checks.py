@@ -5,6 +5,7 @@ It is a part of `Registry`, which passes many calls on to it.
 
 import logging
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -57,54 +58,43 @@ class _BeforeResult(NamedTuple):
     """Whether the check was added to an instance that passed, as a reload may do."""
 
 
+@dataclass(eq=False, repr=False)
 class Checks:
     """Runs the checks that `Registrations` defines, and holds the `NodeChecks` of each plugin.
 
     Where a method takes the id of an instance, `NODE` stands for the checks of the node itself,
     without those of its instances.
+
+    Call `follow_definitions` after each change of `registrations`.
     """
 
-    def __init__(
-        self,
-        node: RunningNode,
-        record: Record,
-        registrations: Registrations,
-        health: NodeHealth,
-        maintenance: Maintenance,
-        *,
-        announce: Callable[[], None],
-        node_checked: Callable[[], None],
-        deregister: Callable[[str], None],
-    ) -> None:
-        """Call `follow_definitions` after each change of `registrations`.
+    node: RunningNode
+    record: Record
+    """Adds an entry to the history."""
+    registrations: Registrations
+    """Defines the checks."""
+    health: NodeHealth
+    """Gets the status of the node's own checks."""
+    maintenance: Maintenance
+    """Says whose failures are expected, and so do not count as flapping."""
+    _: KW_ONLY
+    announce: Callable[[], None]
+    """Is called for a result that is a check's first, changes its status, or may end a
+    withdrawal."""
+    node_checked: Callable[[], None]
+    """Is called after results of a plugin's checks."""
+    deregister: Callable[[str], None]
+    """Removes an instance that has been critical for its `deregister_after`."""
 
-        Args:
-            node: the running node.
-            record: adds an entry to the history.
-            registrations: defines the checks.
-            health: gets the status of the node's own checks.
-            maintenance: says whose failures are expected, and so do not count as flapping.
-            announce: is called for a result that is a check's first, changes its status, or may end
-                a withdrawal.
-            node_checked: is called after results of a plugin's checks.
-            deregister: removes an instance that has been critical for its `deregister_after`.
-        """
-        self._node = node
-        self._record = record
-        self._registrations = registrations
-        self._health = health
-        self._maintenance = maintenance
-        self._announce = announce
-        self._node_checked = node_checked
-        self._deregister = deregister
-        self._owner = NodeCheckOwner(node, record, _log, _METRICS.__getitem__)
+    def __post_init__(self) -> None:
+        self._owner = NodeCheckOwner(self.node, self.record, _log, _METRICS.__getitem__)
         self.state_dir: Path | None = None
         """The folder for reports and last results; set it before the first check is defined."""
         self._defined: Mapping[str, DefinedCheck] = {}
         self._rounds: Rounds | None = None
         self._by_plugin: dict[str, NodeChecks] = {}
         self._last_health: LastHealth | None = None
-        self._instances = registrations.instances
+        self._instances = self.registrations.instances
         """As of the latest call of `follow_definitions`."""
         self._before_result: dict[str, _BeforeResult] = {}
         """What stands in for the result of each check that has had none."""
@@ -118,11 +108,12 @@ class Checks:
 
     def follow_definitions(self) -> None:
         """Run exactly the checks that are defined now."""
-        defined = self._registrations.defined.checks
+        defined = self.registrations.defined.checks
         changed = changed_keys(self._defined, defined)
-        new = [check for check in changed if check not in self._defined]
         self._before_result |= {
-            added: self._before_first_result(added, defined[added]) for added in new
+            check: self._before_first_result(check, defined[check])
+            for check in changed
+            if check not in self._defined
         }
         for check in changed:
             self._outdated[check] = None
@@ -130,13 +121,13 @@ class Checks:
                 self._before_result.pop(check, None)
         # Only now: `_before_first_result` has judged the new checks by the previous instances.
         self._defined = defined
-        self._instances = self._registrations.instances
+        self._instances = self.registrations.instances
         if self._rounds is None and self._defined:
             file = self._path("service-reports.json")
             self._rounds = self._owner.rounds(self._result_came, rate=RATE_MAX, file=file)
             self._rounds.is_in_maintenance = self._is_subject_withdrawn
             self._rounds.is_outage = self._takes_node_down
-            self._rounds.lists_warning = self._lists_warning
+            self._rounds.lists_warning = lambda check: self._defined[check].settings.report_warnings
             self._rounds.initial_status = self._initial_status
         if self._rounds is not None:
             self._rounds.run(
@@ -145,24 +136,24 @@ class Checks:
             self._rounds.review_problems(check for check in changed if check in defined)
             # A plugin may give the status of an instance that it provides. That status appears as a
             # check which never runs, and whose result is set here.
-            for check, finding in self._registrations.provisions.findings().items():
+            for check, finding in self.registrations.provisions.findings().items():
                 self._rounds.decide(check, finding)
 
     def of_plugin(self, plugin: str) -> NodeChecks:
         """Return the checks by which a plugin sets the tag `health`."""
         if plugin not in self._by_plugin:
-            logger = logging.getLogger(f"serfd.plugins.{plugin}{self._node.log_suffix}")
+            logger = logging.getLogger(f"serfd.plugins.{plugin}{self.node.log_suffix}")
             owner = NodeCheckOwner(
-                self._node, self._record, logger, lambda name: f"plugins.{plugin}.{name}"
+                self.node, self.record, logger, lambda name: f"plugins.{plugin}.{name}"
             )
             self._by_plugin[plugin] = NodeChecks(
                 plugin,
                 self._path(plugin),
                 owner,
-                self._health,
-                self._maintenance,
+                self.health,
+                self.maintenance,
                 self._opened_last_health(),
-                self._node_checked,
+                self.node_checked,
             )
         return self._by_plugin[plugin]
 
@@ -171,7 +162,7 @@ class Checks:
         for plugin, checks in self._by_plugin.items():
             if plugin not in plugins:
                 checks.removed()
-        self._node_checked()
+        self.node_checked()
 
     def report(self, check: str, status: str, note: str) -> None:
         """Take a program's report for a check with a `ttl`, as `Registry.report` describes."""
@@ -199,18 +190,15 @@ class Checks:
 
     def reread_authorities(self) -> None:
         """Let all checks read their `ca_file` again."""
-        if self._rounds is not None:
-            self._rounds.reread_authorities()
-        for checks in self._by_plugin.values():
-            checks.reread_authorities()
+        for rounds in self._all_rounds():
+            rounds.reread_authorities()
 
     def review_outages(self) -> None:
         """Update the problems of the node's own checks, which are no outages in maintenance."""
-        if self._was_in_maintenance != self._health.is_in_maintenance:
-            self._was_in_maintenance = self._health.is_in_maintenance
-            for rounds in (self._rounds, *(checks.rounds for checks in self._by_plugin.values())):
-                if rounds is not None:
-                    rounds.review_outages()
+        if self._was_in_maintenance != self.health.is_in_maintenance:
+            self._was_in_maintenance = self.health.is_in_maintenance
+            for rounds in self._all_rounds():
+                rounds.review_outages()
 
     def update_statuses(self) -> None:
         """Bring `statuses` up to date, and with it the tag `health` and the stored results."""
@@ -228,8 +216,8 @@ class Checks:
                 check for check, definition in defined.items() if definition.settings.ttl is None
             )
             self._last_health.note_checks({check: statuses[check] for check in without_ttl})
-        of_node = [statuses[check] for check in self._registrations.instances.checks.get(NODE, ())]
-        self._health.set_registered(max(of_node, default=None))
+        of_node = [statuses[check] for check in self.registrations.instances.checks.get(NODE, ())]
+        self.health.set_registered(max(of_node, default=None))
         self._plan_removals()
 
     def stop(self) -> Deferred[Any]:
@@ -258,8 +246,11 @@ class Checks:
             verdict = self._rounds.verdicts[check]
             status = self.statuses[check].text
             output = "" if verdict.health is None else verdict.latest.note
-            texts = settings.name, settings.notes
-            found.append(CheckStatus(check, instance, plan.kind, status, output, *texts))
+            found.append(
+                CheckStatus(
+                    check, instance, plan.kind, status, output, settings.name, settings.notes
+                )
+            )
         return found
 
     def is_critical(self, instance: str) -> bool:
@@ -273,7 +264,7 @@ class Checks:
 
     def fault(self, instance: str) -> str:
         """Return why the checks of an instance do not pass; empty if they do."""
-        if instance != NODE and instance not in self._registrations.defined.instances:
+        if instance != NODE and instance not in self.registrations.defined.instances:
             return "its plugin has not provided it yet"
         for plugin, checks in self._by_plugin.items() if instance == NODE else ():
             if checks.is_awaited:
@@ -340,12 +331,15 @@ class Checks:
 
     # Steps.
 
+    def _all_rounds(self) -> "Iterable[Rounds]":
+        return filter(None, [self._rounds, *(checks.rounds for checks in self._by_plugin.values())])
+
     def _path(self, name: str) -> Path | None:
         return None if self.state_dir is None else self.state_dir / name
 
     def _opened_last_health(self) -> LastHealth:
         if self._last_health is None:
-            self._last_health = LastHealth(self._node, self._path(last_health.FILE))
+            self._last_health = LastHealth(self.node, self._path(last_health.FILE))
         return self._last_health
 
     # A check with a `ttl` inherits no status from before a restart, because its last report is
@@ -361,7 +355,7 @@ class Checks:
 
     def _checks_of(self, instances: Iterable[str]) -> Iterator[tuple["Rounds", str]]:
         for instance in instances:
-            for check in self._registrations.instances.checks.get(instance, ()):
+            for check in self.registrations.instances.checks.get(instance, ()):
                 assert self._rounds is not None
                 yield self._rounds, check
             for checks in self._by_plugin.values() if instance == NODE else ():
@@ -388,8 +382,9 @@ class Checks:
         if instance.health != Health.CRITICAL.text:
             return instance.health != MAINTENANCE
         # The instance may be critical only because a check has had no result yet.
-        checks = [check for check in instance.checks if check in self._defined]
-        return _all_pass([self._check_passes(check) for check in checks])
+        return _all_pass(
+            [self._check_passes(check) for check in instance.checks if check in self._defined]
+        )
 
     def _check_passes(self, check: str) -> bool | None:
         """Return whether a check counts as passing for `passes`; None if that is still unknown."""
@@ -404,27 +399,24 @@ class Checks:
         return True if self._before_result[check].has_joined_passing else None
 
     def _is_subject_withdrawn(self, check: str) -> bool:
-        authors = self._maintenance.authors
+        authors = self.maintenance.authors
         return bool(authors(self._defined[check].instance) or authors(NODE))
-
-    def _lists_warning(self, check: str) -> bool:
-        return self._defined[check].settings.report_warnings
 
     def _takes_node_down(self, check: str) -> bool:
         """Whether a check's failure is to be listed as an outage: only that of the whole node.
 
         The outage of a single instance needs no report, because gossip shows it to everybody.
         """
-        return self._defined[check].instance == NODE and not self._health.is_in_maintenance
+        return self._defined[check].instance == NODE and not self.health.is_in_maintenance
 
     def _result_came(self, check: str) -> None:
         is_first = self._before_result.pop(check, None) is not None
         if self._status(check) is not self.statuses.get(check):
             self._outdated[check] = None
-            self._announce()
-        elif is_first or self._maintenance.ending():
+            self.announce()
+        elif is_first or self.maintenance.ending():
             # The status is the same, but `passes` or a return may have changed.
-            self._announce()
+            self.announce()
 
     def _plan_removals(self) -> None:
         due: set[tuple[str, float]] = {
@@ -441,7 +433,7 @@ class Checks:
 
     def _remove(self, check: str, after: float) -> None:
         _log.warning("check %r has been critical for %g s: removing its instance", check, after)
-        self._deregister(self._defined[check].instance)
+        self.deregister(self._defined[check].instance)
 
 
 def _all_pass(verdicts: Sequence[bool | None]) -> bool | None:

@@ -98,14 +98,6 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.author != "operator" or self.is_ending
 
 
-class _Rank(NamedTuple):
-    """A withdrawal's place among those of one instance: the lowest is the foremost."""
-
-    is_ending: bool
-    is_temporary: bool
-    author_precedence: int
-
-
 def requested(
     scope: Scope, reason: str, *, until_restart: bool, until_gone: bool = False, by: str = ""
 ) -> Withdrawal:
@@ -136,7 +128,7 @@ class WithdrawalSet:
 
     def __iter__(self) -> Iterator[Withdrawal]:
         """Yield all withdrawals, sorted by scope; within a scope, an operator's comes first."""
-        return iter(sorted(self._all.values(), key=_scope_and_rank))
+        return iter(sorted(self._all.values(), key=lambda found: (found.scope, _rank(found))))
 
     def of(self, scope: Scope) -> list[Withdrawal]:
         """Return the withdrawals that have exactly this scope."""
@@ -261,7 +253,9 @@ class WithdrawalSet:
                 ended.append(withdrawal)
             elif withdrawal.instance in self._existing_ids:
                 self.add(withdrawal)  # brings `outlasts_instance` and `identity` up to date
-        self._record_services(services, awaited)
+        # The services of awaited and withdrawn instances are kept while those do not exist.
+        kept = self._known_services([*awaited, *(scope.instance for scope, _ in self._all)])
+        self._services = kept | {instance: name.lower() for instance, name in services.items()}
         return ended
 
     def _is_within(self, withdrawal: Withdrawal, scope: Scope) -> bool:
@@ -273,7 +267,7 @@ class WithdrawalSet:
             return True
         if not withdrawal.instance:
             return False
-        return scope.includes(withdrawal.instance, self._service_of(withdrawal.instance))
+        return scope.includes(withdrawal.instance, self._services.get(withdrawal.instance, ""))
 
     def _outlasts_instance(self, withdrawal: Withdrawal) -> bool:
         """Whether a withdrawal that is being added is to stay while its instance is gone."""
@@ -296,33 +290,15 @@ class WithdrawalSet:
             return False
         return withdrawal.identity != self._identities.get(withdrawal.instance)
 
-    def _record_services(self, services: Mapping[str, str], awaited: Collection[str]) -> None:
-        """Note the existing instances' services, and keep those of awaited and withdrawn ones."""
-        withdrawn = [scope.instance for scope, _ in self._all]
-        kept = self._known_services([*awaited, *withdrawn])
-        existing = {instance: name.lower() for instance, name in services.items()}
-        self._services = kept | existing
-
     def _known_services(self, instances: Iterable[str]) -> dict[str, str]:
         """Return the service name of each of `instances`, by id, where the name is known."""
-        services = self._services
-        return {instance: services[instance] for instance in instances if instance in services}
-
-    def _service_of(self, instance: str) -> str:
-        return self._services.get(instance, "")
+        return {name: self._services[name] for name in instances if name in self._services}
 
 
 def _key(withdrawal: Withdrawal) -> tuple[Scope, Author]:
     return withdrawal.scope, withdrawal.author
 
 
-def _rank(withdrawal: Withdrawal) -> _Rank:
-    return _Rank(
-        is_ending=withdrawal.is_ending,
-        is_temporary=not withdrawal.is_lasting,
-        author_precedence=_PRECEDENCE.index(withdrawal.author),
-    )
-
-
-def _scope_and_rank(withdrawal: Withdrawal) -> tuple[Scope, _Rank]:
-    return withdrawal.scope, _rank(withdrawal)
+def _rank(withdrawal: Withdrawal) -> tuple[bool, bool, int]:
+    """Return a withdrawal's place among those of one instance: the lowest is the foremost."""
+    return withdrawal.is_ending, not withdrawal.is_lasting, _PRECEDENCE.index(withdrawal.author)

@@ -11,6 +11,7 @@ from plugins import owner
 from serfd.agent.asking import pack, unpack
 from serfd.features.failover.operations.reports import Report
 from serfd.features.failover.resources.fitness import GivingUp
+from serfd.features.failover.resources.unit_watch import UnitState
 from serfd.hooks import OwnedResource, ProcessResult, ResourceSettings, Status
 from tests.plugins.agents import agent_in
 from tests.plugins.webhook.firing_alerts import Firing
@@ -335,40 +336,6 @@ def test_a_turn_grows_once_however_long_it_is_overdrawn_and_at_most_to_an_hour(s
         giving_up.note(is_trying=False, has_succeeded=False, has_failed=False)
 
 
-def test_supervise_takes_a_units_state_from_two_functions(serf_cluster):
-    class Plugin:
-        unit, has_started = "", True
-
-        def __init__(self, agent):
-            self.resource = OwnedResource(agent, "db", ResourceSettings(), self.follow, start_max=1)
-            self.holder = self.resource.holder(
-                "db", take=self.step, release=self.step, changed=lambda: self.tell()
-            )
-            self.tell = self.resource.supervise(
-                (), take=self.step, failed_unit=self.failed, has_started=lambda: self.has_started
-            )
-
-        def follow(self):
-            self.holder.want(is_wanted=self.resource.is_wanted)
-
-        async def step(self):
-            pass
-
-        async def failed(self):
-            return self.unit
-
-    cluster = serf_cluster(1)
-    plugin = cluster.load(Plugin, "own")
-    for plugin.unit, plugin.has_started, causes in (
-        ("", None, []),
-        ("db.service", False, ["own db is held, but its unit db.service cannot start"]),
-        ("db.service", True, ["own db is held, but its unit db.service has failed"]),
-        ("", True, []),
-    ):
-        cluster.run(11)
-        assert [it.cause for it in cluster.problems()] == causes
-
-
 def test_a_resource_works_if_its_plugin_never_begins_to_supervise_it(serf_cluster):
     class Plugin:
         class Settings(ResourceSettings, frozen=True, kw_only=True):
@@ -379,13 +346,14 @@ def test_a_resource_works_if_its_plugin_never_begins_to_supervise_it(serf_cluste
             self.holder = self.resource.holder(
                 "db", take=self.step, release=self.step, changed=lambda: settings.check and tell()
             )
-            tell = self.resource.supervise(settings.check, take=self.step, failed_unit=self.step)
+            unit = SimpleNamespace(name="", state=UnitState.UP, look=self.step)
+            tell = self.resource.watch(settings.check, take=self.step, unit=unit)
 
         def follow(self):
             self.holder.want(is_wanted=self.resource.is_wanted)
 
         async def step(self):
-            return ""
+            pass
 
     cluster = serf_cluster(1)
     cluster.load(Plugin, "own", check="false")

@@ -55,7 +55,7 @@ class Candidates:
         self._index = VoterIndex(agent, rules, self._invalidate)
         self._unsubscribes = [
             agent.follow(self._happened),
-            agent.on_trust_change(lambda _: self._trust_changed()),
+            agent.on_trust_change(self._trust_changed),
             self._index.close,
         ]
 
@@ -96,7 +96,6 @@ class Candidates:
 
     def electable(self) -> frozenset[str]:
         """Return the candidates that have settled; none if they are no quorum."""
-        agent = self._agent
         now = self._agent.reactor.seconds()
         self._index.catch_up()
         if now < self._electable_until:
@@ -104,7 +103,7 @@ class Candidates:
         newcomers = self._newcomers.refresh(now)
         settled = self._index.candidates - newcomers.keys()
         if self.is_released:
-            settled.discard(agent.name)
+            settled.discard(self._agent.name)
         witnesses = sum(status is Status.ALIVE for status in self._index.witnesses.values())
         is_quorum = len(settled) + witnesses >= self._terms.quorum
         self._electable = frozenset(settled if is_quorum else ())
@@ -152,15 +151,16 @@ class Candidates:
         # voters from its own knowledge. The first is the last owner, which may be the only one that
         # knows its request. n1 loses its tags and is still stopping when n2 gets them: unless n2
         # asks n1, it starts too early (leases.md §3, "Without a majority").
-        last = self._agent.member(last_owner) if self._terms.quorum < 2 and last_owner else None
+        may_add_voters = self._terms.quorum < 2
+        last = self._agent.member(last_owner) if may_add_voters and last_owner else None
         if last is not None and last.status is Status.ALIVE:
             voters.add(last_owner)
         # The second is the target of a move, which may come too late in the order to be a voter.
-        if self._terms.quorum < 2 and chosen in self._index.candidates:
+        if may_add_voters and chosen in self._index.candidates:
             voters.add(chosen)
         # However many of the first are in maintenance, a holder needs a successor that votes.
         away = self._index.in_maintenance
-        if self._terms.quorum < 2 and not voters.isdisjoint(away):
+        if may_add_voters and not voters.isdisjoint(away):
             voters.update(nlargest(2, self._index.candidates - away, key=order))
         candidates = voters & self._index.candidates
         # A drain sets `health=maint`, which can make the holder unwell. It stays a candidate in its
@@ -240,7 +240,7 @@ class Candidates:
 
     # Changes.
 
-    def _trust_changed(self) -> None:
+    def _trust_changed(self, _: object) -> None:
         self._newcomers.note_trust()
         self._invalidate()
 

@@ -10,6 +10,7 @@ gave the lease back at once, n2 would start a second copy.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
 from typing import Any
 
 from twisted.internet.defer import DeferredLock
@@ -24,22 +25,22 @@ LEASES_MAX = 64
 further keys are listed without a lease."""
 
 
+@dataclass(eq=False, repr=False)
 class ChangeListeners:
     """Calls all functions, one round of calls at a time, and repeats a round that has failed."""
 
-    def __init__(
-        self, agent: PluginAgent, elected: ElectedKeys, retry_due: Callable[[], None]
-    ) -> None:
-        self._agent = agent
-        self._elected = elected
-        self._retry_due = retry_due
+    _agent: PluginAgent
+    _elected: ElectedKeys
+    _retry_due: Callable[[], None]
+
+    def __post_init__(self) -> None:
         self.functions: list[Callable[[], object]] = []
         self.declared_leases: list[Lease] = []
         self._unleased_owners: dict[str, str] = {}
         """For each key that was declared in the last round, and got no lease."""
         self._last_arguments: object = None
         """The arguments of `call_if_changed` in the last round; None if a lease was won since."""
-        self._retries = retries_of(agent, self._retry)
+        self._retries = retries_of(self._agent, self._retry)
         self._is_retry_due = False
         self._is_stopped = False
         self._lock = DeferredLock()
@@ -53,14 +54,6 @@ class ChangeListeners:
     def has_queued_round(self) -> bool:
         """Whether a further round waits for the one in progress."""
         return bool(self._lock.waiting)
-
-    def add(self, function: Callable[[], object]) -> None:
-        """Call `function` in each round from now on."""
-        self.functions.append(function)
-
-    def declare_leased(self, lease: Lease) -> None:
-        """Take charge of the lease of a declared key; report its changes to `lease_changed`."""
-        self.declared_leases.append(lease)
 
     def declare_unleased(self, key: str, elect: Callable[[], str]) -> None:
         """List a declared key for `serfctl owner` if there is room; `elect` returns its owner."""

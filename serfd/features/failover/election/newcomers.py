@@ -10,6 +10,8 @@ each crash would cause a failover.
 
 import math
 
+from msgspec import Struct
+
 from serfd.events import MemberEvent, MemberEventKind
 from serfd.features.failover.protocol.terms import Terms
 from serfd.plugin_host.api.plugin_agent import PluginAgent
@@ -18,18 +20,17 @@ MEETING = 2.0
 """Seconds for which a node gets to know the others after it has met the first one."""
 
 
-class Newcomers:
+class Newcomers(Struct, eq=False):
     """Remembers when other members joined, and when this node met them; on the reactor's clock."""
 
-    def __init__(self, agent: PluginAgent, terms: Terms) -> None:
-        self._agent = agent
-        self._terms = terms
-        self._joined_at: dict[str, float] = {}
-        """Without the members that were there from the start."""
-        self._awaits_others = False
-        """Whether this node has been waiting to meet its cluster."""
-        self._met_at = -math.inf
-        """When this node met the cluster, if it has had to wait for it."""
+    _agent: PluginAgent
+    _terms: Terms
+    _joined_at: dict[str, float] = {}
+    """Without the members that were there from the start."""
+    _awaits_others: bool = False
+    """Whether this node has been waiting to meet its cluster."""
+    _met_at: float = -math.inf
+    """When this node met the cluster, if it has had to wait for it."""
 
     @property
     def own_settled_at(self) -> float:

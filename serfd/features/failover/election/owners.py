@@ -109,17 +109,17 @@ class Owners:
         """Whether the plugin has asked for the owner of a key that has no lease."""
         # The lambda is needed because `_candidates` does not exist yet.
         self._elected = ElectedKeys(
-            agent, rules, partial(self._plan_review, 0), lambda: self._candidates.has_newcomer()
+            agent, rules, self._plan_review, lambda: self._candidates.has_newcomer()
         )
         # This object is shared by the node's plugins, and so outlasts a reload.
         self._inheritances: Inheritances = agent._agent.resources.inheritances
         # It reads the very dict `_leases`, to which this class keeps adding.
-        self._tags = ResourceTags(agent, self._leases, self._elected, partial(self._plan_review, 0))
+        self._tags = ResourceTags(agent, self._leases, self._elected, self._plan_review)
         self._is_stopped = self._has_acted_alone = False
         self._may_start_cut_off = False
         self._view_changed: Callable[[], None] = lambda: None  # set by `group_lease`
         self._timer = Timer.in_plugin(agent, self._review)
-        self._listeners = ChangeListeners(agent, self._elected, partial(self._plan_review, 0))
+        self._listeners = ChangeListeners(agent, self._elected, self._plan_review)
         self._candidates = Candidates(agent, rules, self._members_changed, self._own_tags_changed)
         self._is_booting = agent.registry.is_booting
         self._subscriptions = [agent.registry.follow_withdrawals(self._withdrawals_changed)]
@@ -196,8 +196,8 @@ class Owners:
         ended. If it fails, all such functions are called again after 1 s, then after pauses that
         double up to 30 s, or after the seconds of a `RetryLater`.
         """
-        self._listeners.add(function)
-        self._plan_review(0)
+        self._listeners.functions.append(function)
+        self._plan_review()
 
     async def release(self) -> None:
         """Give up all keys, because this node is leaving; for the hook `leaving`.
@@ -224,7 +224,6 @@ class Owners:
         keys exist. If that function is given those `Owners`, each reservation ends as soon as they
         hold the key or do not want it.
         """
-        agent = self._agent
         # A lease is not given back while it has a user, so the reservation poses as one.
         user = object()
         held = {key: lease for key, lease in self._leases.items() if lease.is_held}
@@ -238,7 +237,7 @@ class Owners:
             lease.is_replaced = True
         use(is_running=True)
         # A node that stops during the reload takes nothing again.
-        end = agent.at_stop(partial(use, is_running=False))
+        end = self._agent.at_stop(partial(use, is_running=False))
 
         def end_soon(successor: Owners | None = None) -> None:
             # A new lease ends its reservation as soon as it is held or not wanted. The timer ends
@@ -246,7 +245,7 @@ class Owners:
             for key, new_lease in successor._leases.items() if successor else ():
                 if key in held:
                     new_lease.end_reservation = partial(held[key].use, user, is_running=False)
-            agent.later(RESERVATION_TIME, end)
+            self._agent.later(RESERVATION_TIME, end)
 
         return end_soon
 
@@ -319,13 +318,13 @@ class Owners:
         """Set whether this node leaves `key` to a working holder even if that ranks lower."""
         if is_held_back is not self._keys[key].has_given_up:
             self._keys[key].has_given_up = is_held_back
-            self._plan_review(0)
+            self._plan_review()
 
     def _allow_cut_off_start(self, *, is_allowed: bool) -> None:
         """Set whether this node may begin to hold after it has lost several voters at once."""
         if is_allowed is not self._may_start_cut_off:
             self._may_start_cut_off = is_allowed
-            self._plan_review(0)
+            self._plan_review()
 
     @property
     def is_released(self) -> bool:
@@ -341,7 +340,7 @@ class Owners:
         """
         if is_unfit is not self._keys[key].votes_as_unfit:
             self._keys[key].votes_as_unfit = is_unfit
-            self._plan_review(0)
+            self._plan_review()
 
     # Leases.
 
@@ -355,9 +354,13 @@ class Owners:
             return
         # `_stop` has closed the leases, but the hook `stop` may still cause a call.
         if self._rules.terms.quorum and len(self._leases) < LEASES_MAX and not self._is_stopped:
-            changed = partial(self._declared_lease_changed, name)
-            lease = self._add_lease(name, self._rules.scope, changed, self._agent.hook_timeout)
-            self._listeners.declare_leased(lease)
+            lease = self._add_lease(
+                name,
+                self._rules.scope,
+                lambda: self._listeners.lease_changed(lease),
+                self._agent.hook_timeout,
+            )
+            self._listeners.declared_leases.append(lease)
         else:
             self._listeners.declare_unleased(name, partial(self._elected_here, key))
 
@@ -365,32 +368,31 @@ class Owners:
         self, key: str, scope: str, changed: Callable[[], object], start_max: float
     ) -> Lease:
         """Create the lease of `key`. Each change of it schedules a review, and calls `changed`."""
+
         # Leases exclude each other if their plugin, key and `scope` are the same. A declared key's
         # scope is a text made of `tags` and `prefer`, so that two `Owners` which differ in those do
         # not compete for it. All other keys have the empty scope.
-        terms = self._rules.terms_for(start_max)
-
         def report() -> None:
-            self._plan_review(0)
+            self._plan_review()
             changed()
 
         self._leases[key] = Lease(
             self._agent,
             key,
             scope,
-            terms,
+            self._rules.terms_for(start_max),
             report,
-            partial(self._plan_review, 0),
+            self._plan_review,
             self._rules.witnesses,
         )
         self._note_sticky(key)
-        self._plan_review(0)
+        self._plan_review()
         return self._leases[key]
 
     def _leave_inheritances(self) -> None:
         """Note which keys this node holds, for the leases that replace these in a reload."""
         agent = self._agent
-        now = self._agent.reactor.seconds()
+        now = agent.reactor.seconds()
         # In a reload, one hook lets go, and another may take as long to start.
         until = now + 2 * agent.hook_timeout
         for key, lease in self._leases.items():
@@ -414,7 +416,6 @@ class Owners:
             if self._is_stopped:
                 lease.close()
             else:
-                self._take_inheritance(key, lease)
                 self._update_members(key, lease, own)
                 self._note_owner(key, has_joined=own.has_joined)
         self._view_changed()
@@ -426,18 +427,13 @@ class Owners:
         situation = self._agent._agent.outages.situation()
         return has_lost_several(situation) and self._candidates.has_several_others
 
-    def _take_inheritance(self, key: str, lease: Lease) -> None:
-        """Make `lease` an heir if this node held `key` until a recent reload."""
-        plugin = self._agent.plugin
-        now = self._agent.reactor.seconds()
-        # After `release`, the inheritance is the one that this object has left for its successor.
-        if self.is_released:
-            return
-        if left := self._inheritances.take(plugin, key, now=now):
-            lease.inherit(is_chosen=left.is_chosen)
-
     def _update_members(self, key: str, lease: Lease, own: NodePosition) -> None:
         """Tell `lease` its voters and candidates, unless it takes them from its group's leader."""
+        # After `release`, the inheritance is the one that this object has left for its successor.
+        if not self.is_released:
+            now = self._agent.reactor.seconds()
+            if left := self._inheritances.take(self._agent.plugin, key, now=now):
+                lease.inherit(is_chosen=left.is_chosen)
         state = self._keys[key]
         view = self._candidates.view(
             key,
@@ -460,22 +456,17 @@ class Owners:
     def _note_owner(self, key: str, *, has_joined: bool) -> None:
         """Record a new owner of `key` in the node's history, and remember the last other owner."""
         owner = self.owner(key)
-        if has_joined:
-            self._record(key, "" if owner is None else owner.name)
-        if owner is not None and owner.name != self._agent.name:
-            self._keys[key].last_other_owner = owner.name
-
-    def _record(self, key: str, owner: str) -> None:
-        before = self._keys[key].recorded_owner
-        if owner != before:
-            self._keys[key].recorded_owner = owner
+        name = "" if owner is None else owner.name
+        state = self._keys[key]
+        before = state.recorded_owner
+        if has_joined and name != before:
+            state.recorded_owner = name
             text = (
-                f"{self._agent.plugin} {key}: elected owner {before or 'none'} → {owner or 'none'}"
+                f"{self._agent.plugin} {key}: elected owner {before or 'none'} → {name or 'none'}"
             )
-            self._agent.record("owner", text, owner or before)
-
-    def _declared_lease_changed(self, key: str) -> None:
-        self._listeners.lease_changed(self._leases[key])
+            self._agent.record("owner", text, name or before)
+        if name not in ("", self._agent.name):
+            state.last_other_owner = name
 
     def _stop(self) -> None:
         self._is_stopped = True
@@ -499,17 +490,21 @@ class Owners:
         is_booting = self._agent.registry.is_booting
         if self._is_booting != is_booting:
             self._is_booting = is_booting
-            self._plan_review(0)
+            self._plan_review()
 
     def _is_elected(self, key: str | bytes) -> bool:
         """Whether membership elects this node for `key`, regardless of any lease."""
         self._note_sticky(key_text(key))
         return self._elected_here(key) == self._agent.name
 
+    @property
+    def _is_waiting(self) -> bool:
+        """Whether this node still waits to meet its cluster."""
+        return self._agent.awaits_others and not self.acts_alone
+
     def _elected_here(self, key: str | bytes) -> str:
         """Return the name of the member elected for `key`; empty until this node has joined."""
-        is_waiting = self._agent.awaits_others and not self.acts_alone
-        return "" if is_waiting else self._candidates.elected(key)
+        return "" if self._is_waiting else self._candidates.elected(key)
 
     # Reports of changes.
 
@@ -518,7 +513,7 @@ class Owners:
         if self._listeners.functions or self._tags.sticky_keys or self._leases:
             self._plan_review(GATHER_TIME)
 
-    def _plan_review(self, delay: float) -> None:
+    def _plan_review(self, delay: float = 0.0) -> None:
         """Schedule a review of the owners in `delay` seconds, unless one is due earlier."""
         if not self._is_stopped:
             self._timer.set_within(delay)
@@ -560,11 +555,13 @@ class Owners:
         # of the election is no reason to call it.
         if self._listeners.declared_leases and not self._has_unleased_keys:
             return None
-        agent = self._agent
-        candidates = self._candidates
-        is_trusted = self._rules.terms.quorum > 1 and bool(agent.trust)
-        is_waiting = agent.awaits_others and not self.acts_alone
-        return candidates.electable(), candidates.ownership_tags(), is_waiting, is_trusted
+        is_trusted = self._rules.terms.quorum > 1 and bool(self._agent.trust)
+        return (
+            self._candidates.electable(),
+            self._candidates.ownership_tags(),
+            self._is_waiting,
+            is_trusted,
+        )
 
     # Tags.
 

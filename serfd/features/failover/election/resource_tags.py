@@ -13,6 +13,7 @@ tells this node which tags to delete afterwards.
 
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 
 from serfd.base.errors import CommandError
 from serfd.base.problems import NodeProblem, ProblemSlot
@@ -27,28 +28,24 @@ STICKY_MAX = 32
 node's tags have room for about that many."""
 
 
+@dataclass(eq=False, repr=False)
 class ResourceTags:
     """Keeps the tags of one `Owners` up to date, and knows which of them are missing.
 
     A lease works without its tags, because its votes say the same. A key without a lease has only
     the tags, so the operator is told if one of those is missing.
+
+    `changed` is called when a key's fitness, `sticky_keys` or `missing` has changed.
+
+    `leases` and `elected` are the keys with and without a lease; `Owners` keeps adding to them.
     """
 
-    def __init__(
-        self,
-        agent: PluginAgent,
-        leases: Mapping[str, Lease],
-        elected: ElectedKeys,
-        changed: Callable[[], None],
-    ) -> None:
-        """`changed` is called when a key's fitness, `sticky_keys` or `missing` has changed.
+    _agent: PluginAgent
+    _leases: Mapping[str, Lease]
+    _elected: ElectedKeys
+    _changed: Callable[[], None]
 
-        `leases` and `elected` are the keys with and without a lease; `Owners` keeps adding to them.
-        """
-        self._agent = agent
-        self._changed = changed
-        self._leases = leases
-        self._elected = elected
+    def __post_init__(self) -> None:
         # The order of the keys in each table decides which tags get the remaining room.
         self._is_fit: dict[str, bool] = {}
         self.sticky_keys: dict[str, None] = {}
@@ -56,7 +53,7 @@ class ResourceTags:
         self._wanted: Mapping[str, str] = {}
         self.missing: frozenset[str] = frozenset()
         """The tags that this node should have, and has no room for."""
-        self._problem = ProblemSlot(agent.report_problem)
+        self._problem = ProblemSlot(self._agent.report_problem)
 
     @property
     def is_incomplete(self) -> bool:

@@ -8,10 +8,9 @@ which step is next.
 import math
 from collections.abc import Awaitable, Callable
 from hashlib import sha256
-from typing import Any
 
 from msgspec.structs import replace
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError
 
 from serfd.agent.arguments import checked
 from serfd.base.errors import ConfigError
@@ -23,6 +22,7 @@ from serfd.features.failover.leases.lease import Lease
 from serfd.features.failover.leases.lease_problems import GRACE, subject_of
 from serfd.features.failover.protocol.holder_state import HolderState
 from serfd.features.failover.protocol.terms import ALLOWANCE, TERM
+from serfd.features.waiters import Waiters
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.system.net.timer import Timer
 from serfd.system.subprocesses.command import Command
@@ -82,8 +82,7 @@ class Holder:
         self._due_repetition: Callable[[], Awaitable[object]] | None = None
         """Passed to `repeat`, and due while the resource is held."""
         self._problem = ProblemSlot(agent.report_problem)
-        self._waiting: list[Deferred[None]] = []
-        self._retry_max = retry_max
+        self._rest = Waiters[None]()
         self._failure_logged_at = -math.inf
         self._retry_timer = Timer.in_plugin(agent, self._retry)
         self._failing_since = math.inf
@@ -175,10 +174,8 @@ class Holder:
     async def settled(self) -> None:
         """Wait until no `take` or `release` is running. A failed one is still retried later."""
         if self._state.is_busy:
-            done: Deferred[None] = Deferred()
-            self._waiting.append(done)
             try:
-                await done
+                await self._rest.wait()
             except CancelledError:
                 self._abandon()
                 raise
@@ -267,8 +264,8 @@ class Holder:
 
     def _succeeded(self) -> None:
         state = self._state
-        was_held = self._state.is_held
-        was_taken = self._state.was_taken
+        was_held = state.is_held
+        was_taken = state.was_taken
         state.step_succeeded()
         if state.is_held:
             self._failing_since = math.inf
@@ -296,7 +293,7 @@ class Holder:
         now = self._agent.reactor.seconds()
         if (
             self.error != before
-            or pause < self._retry_max
+            or pause < state.retry_max
             or now > self._failure_logged_at + RETRY_MAX - 1
         ):
             self._failure_logged_at = now
@@ -341,13 +338,10 @@ class Holder:
             self._lease.set_acted(self, has_acted=self.has_acted)
         self._stepped()
 
-    def _done(self, result: Any) -> None:
+    def _done(self, _: object) -> None:
         self._state.rest()
         self._use_lease()
-        waiting, self._waiting = self._waiting, []
-        for done in waiting:
-            if not done.called:  # the hook that waited was cancelled
-                done.callback(None)
+        self._rest.fire(None)
 
 
 def _pid_file(agent: PluginAgent, name: str) -> str:

@@ -9,15 +9,16 @@ the resource until all that n2 may have forgotten has expired.
 
 from collections.abc import Callable, Collection
 
+from msgspec import Struct
+
 from serfd.events import Member, Status
 
 
-class Departures:
+class Departures(Struct, eq=False):
     """Remembers the latest former voters of one lease."""
 
-    def __init__(self, find_member: Callable[[str], Member | None]) -> None:
-        self._find_member = find_member
-        self._voted_until: dict[str, float] = {}
+    _find_member: Callable[[str], Member | None]
+    _voted_until: dict[str, float] = {}
 
     def note_voters(
         self, now: float, before: Collection[str], after: Collection[str], *, most: int

@@ -6,6 +6,7 @@ short of CPU, and `Workload` that this process is, even before any other voter h
 """
 
 import math
+from dataclasses import dataclass
 
 from serfd.features.failover.protocol.state import LeaseState
 from serfd.protocol.wire.ballots import Vote
@@ -17,14 +18,14 @@ BOOKING = 4
 and the plugin, so leases that only repeat their ballots leave half of the CPU time free."""
 
 
+@dataclass(eq=False, repr=False)
 class Lateness:
     """Measures the round trip to the quickest other voter. A lost vote slows nothing down."""
 
-    def __init__(self, state: LeaseState) -> None:
-        self._state = state
-        self._last_answered_number = 0
-        self._round_trip = 0.0
-        self._slowed_until = -math.inf
+    _state: LeaseState
+    _last_answered_number: int = 0
+    _round_trip: float = 0.0
+    _slowed_until: float = -math.inf
 
     def note_vote(self, now: float, vote: Vote) -> None:
         """Take in a vote that has arrived."""

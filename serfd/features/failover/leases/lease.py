@@ -260,7 +260,7 @@ class Lease:
 
     def set_leader(self, name: str) -> None:
         """Make the resource follow the resource `name`, to which moves and drains then apply."""
-        self._status.set_leader(name)
+        self._status.facts.leader = name
         self._session.follow()
 
     def adopt_terms(self, leader: "Lease", allowance: float) -> None:
@@ -288,7 +288,7 @@ class Lease:
 
     def set_tableless(self) -> None:
         """Make the problems of this lease speak of its plugin, and not of a table of settings."""
-        self._status.set_tableless()
+        self._status.facts.has_table = False
 
     # For `Owners`.
 
@@ -333,7 +333,7 @@ class Lease:
 
     def update_members(self, view: View, *, excluded: str = "") -> None:
         """Set the lease's voters and candidates; `excluded` says why this node is no candidate."""
-        self._status.set_excluded(excluded)
+        self._status.facts.excluded = excluded
         now = self._now()
         before = self.view.voters
         # Former voters matter only for counting a quorum (`grants.would_know_holder`).
@@ -346,7 +346,7 @@ class Lease:
         self._status.listing.open(self._driver.number, self._apply_order)
         is_voting = self._state.is_involved() and view.has_joined
         self.voting_since = min(self.voting_since, now) if is_voting else math.inf
-        self._driver.enable()
+        self._driver.is_enabled = True
         self._driver.step()
 
     def abandon(self) -> None:

@@ -11,6 +11,7 @@ copy (leases.md §4, Exclusion).
 
 import math
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 
 from msgspec.structs import replace
 
@@ -28,53 +29,42 @@ class _LeasesAtRest(dict["LeaseDriver", None]):
     """This process's leases that are held or on standby. They renew together, to share packets."""
 
 
+@dataclass(eq=False, repr=False)
 class LeaseDriver:
-    """Takes the steps of one lease, one at a time."""
+    """Takes the steps of one lease, one at a time.
 
-    def __init__(
-        self,
-        agent: PluginAgent,
-        number: int,
-        session: Session,
-        status: LeaseStatus,
-        *,
-        advanced: Callable[[], None],
-        renewed: Callable[[], None],
-        mark_raised: Callable[[], None],
-    ) -> None:
-        """Create a driver, which takes no step before `enable`.
+    It takes no step before `is_enabled` is set.
+    """
 
-        Args:
-            agent: the plugin's agent.
-            number: the session's random number, by which votes find it.
-            session: makes the decisions.
-            status: is updated after each run of full steps.
-            advanced: is called in each full step, after the transitions and before the ballots.
-            renewed: is called when a vote may have prolonged the lease without a full step.
-            mark_raised: is called when a vote has raised the watermark.
-        """
-        self._agent = agent
-        self._now: Callable[[], float] = agent.reactor.seconds
-        self.number = number
-        self._session = session
-        self._state = session.state
-        self._status = status
-        self._advanced = advanced
-        self._renewed = renewed
-        self._mark_raised = mark_raised
-        self._routine = Routine(session)
+    agent: PluginAgent
+    number: int
+    """The session's random number, by which votes find it."""
+    session: Session
+    """Makes the decisions."""
+    status: LeaseStatus
+    """Is updated after each run of full steps."""
+    _: KW_ONLY
+    advanced: Callable[[], None]
+    """Is called in each full step, after the transitions and before the ballots."""
+    renewed: Callable[[], None]
+    """Is called when a vote may have prolonged the lease without a full step."""
+    mark_raised: Callable[[], None]
+    """Is called when a vote has raised the watermark."""
+
+    def __post_init__(self) -> None:
+        self._now: Callable[[], float] = self.agent.reactor.seconds
+        self._state = self.session.state
+        self._routine = Routine(self.session)
         self._lateness = Lateness(self._state)
-        self._workload = agent.shared(Workload)
-        self._at_rest = agent.shared(_LeasesAtRest)
+        self._workload = self.agent.shared(Workload)
+        self._at_rest = self.agent.shared(_LeasesAtRest)
         self._fail_after = math.inf
         """This node's `fail_after` at the last full step, in seconds; infinite if it is off."""
-        self._is_enabled = self._is_stepping = self._must_step = False
-        self._timer = Timer(agent.reactor, self._time_passed)
+        self.is_enabled = False
+        """Whether the session has been told its voters, so that steps are allowed."""
+        self._is_stepping = self._must_step = False
+        self._timer = Timer(self.agent.reactor, self._time_passed)
         self._unsubscribe: Callable[[], None] | None = None
-
-    def enable(self) -> None:
-        """Allow steps from now on, because the session has been told its voters."""
-        self._is_enabled = True
 
     def step(self, *, is_timed: bool = False) -> None:
         """Advance the lease protocol: update the state, notify the plugin, and send due ballots.
@@ -83,7 +73,7 @@ class LeaseDriver:
         after the one in progress.
         """
         self._must_step = True
-        if self._is_stepping or not self._is_enabled:
+        if self._is_stepping or not self.is_enabled:
             return
         began = self._now()
         self._is_stepping = True
@@ -106,52 +96,51 @@ class LeaseDriver:
         self._lateness.note_vote(now, vote)
         if self._routine.absorb_if_unchanged(now, vote):
             if self._state.due != due:
-                self._renewed()
+                self.renewed()
                 self._set_timer()
             return
         # A Serf agent as a witness knows no leases, and sends a plain ack, which is ignored.
-        if vote.voter in self._session.witnesses:
-            self._status.problems.note_witness(vote.voter, can_vote=vote.uptime is not None)
+        if vote.voter in self.session.witnesses:
+            self.status.problems.note_witness(vote.voter, can_vote=vote.uptime is not None)
         mark = self._state.watermark.mark
-        if self._session.voted(self._now(), vote):
+        if self.session.voted(self._now(), vote):
             if self._state.watermark.mark > mark:
-                self._mark_raised()
+                self.mark_raised()
             self.step()
 
     def _step_once(self) -> None:
-        session = self._session
         self._routine.end()
         self._set_patience(self._now())
-        self._fail_after = self._agent.fail_after or math.inf
-        session.advance(self._now(), self._fail_after)
+        self._fail_after = self.agent.fail_after or math.inf
+        self.session.advance(self._now(), self._fail_after)
         # The users hear of a change before the voters do. When n1 wins, its next ballot must
         # already cover the start. Otherwise that ballot would shorten the request, and if n1 were
         # then cut off, n2 could begin while n1 is still starting (leases.md §2).
-        self._advanced()
+        self.advanced()
         now = self._now()
-        ballots = session.ballots(now)
+        ballots = self.session.ballots(now)
         # The first ballot is for this node's own voter; a second one goes to the other voters.
         if len(ballots) > 1:
-            self._status.note_asked(now)
+            self.status.facts.asked_at = now
         self._send(ballots)
         if not self._must_step:  # another step follows if this node's voter has answered already
             self._after_steps()
 
     def _after_steps(self) -> None:
         """Report the state that a run of steps has led to, and wait for the next input."""
-        self._status.update(self._now())
+        self.status.update(self._now())
         if self._state.phase in (Phase.HOLDING, Phase.STANDBY):
             self._at_rest[self] = None
         else:
             self._at_rest.pop(self, None)
         # The update of the status may itself have caused an input, which needs a full step.
         if not self._must_step:
-            self._routine.begin(self._status.due)
+            self._routine.begin(self.status.due)
         self._set_timer()
         # A closed lease goes on until nothing is due: it must still end its request with the
         # voters.
-        if self._state.known.view.is_closed and min(self._state.due, self._status.due) == math.inf:
-            self._status.listing.close()
+        if self._state.known.view.is_closed and min(self._state.due, self.status.due) == math.inf:
+            self.status.listing.close()
             if self._unsubscribe is not None:
                 self._unsubscribe()
             self._unsubscribe = None
@@ -172,7 +161,7 @@ class LeaseDriver:
         # a short term at most doubles the renewals of one with a long term.
         for driver in list(self._at_rest):
             if driver._routine.renews_at - driver._state.known.terms.term / RENEWALS / 2 <= now:
-                driver._session.ask_now()
+                driver.session.ask_now()
                 driver.step(is_timed=True)
 
     def _survey_all(self, now: float) -> None:
@@ -186,14 +175,14 @@ class LeaseDriver:
         """Advance the lease after its timer has fired, by a cheap routine renewal if possible."""
         now = self._now()
         # `fail_after` limits the term, and only a full step applies a new value.
-        is_same_term = (self._agent.fail_after or math.inf) == self._fail_after
+        is_same_term = (self.agent.fail_after or math.inf) == self._fail_after
         self._set_patience(now)
         ballots = self._routine.ballots(now) if is_same_term else None
         if ballots is None:
             self._step_once()
             return
         if len(ballots) > 1:
-            self._status.note_asked(now)
+            self.status.facts.asked_at = now
             (own, ballot), (others, sent) = ballots
             # If the ballots differ in nothing that is sent, one command is cheaper than two.
             if replace(ballot, local_role=None) == sent:
@@ -206,9 +195,9 @@ class LeaseDriver:
 
     def _send(self, ballots: list[tuple[list[str], Ballot]]) -> None:
         if ballots and self._unsubscribe is None:
-            self._unsubscribe = self._agent.follow_votes(self.number, self._voted)
+            self._unsubscribe = self.agent.follow_votes(self.number, self._voted)
         for voters, ballot in ballots:
-            self._agent.ask_votes(voters, ballot)
+            self.agent.ask_votes(voters, ballot)
 
     def _set_timer(self) -> None:
-        self._timer.set_at(min(self._state.due, self._status.due))
+        self._timer.set_at(min(self._state.due, self.status.due))

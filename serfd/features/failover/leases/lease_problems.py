@@ -60,10 +60,17 @@ class LeaseProblems:
     """Keeps the problems of one resource up to date, and logs each when it appears."""
 
     def __init__(
-        self, agent: PluginAgent, name: str, facts: Circumstances, witnesses: Collection[str]
+        self,
+        agent: PluginAgent,
+        name: str,
+        state: LeaseState,
+        facts: Circumstances,
+        witnesses: Collection[str],
     ) -> None:
         self._agent = agent
-        self._name = name
+        self._subject = subject_of(agent, name)
+        self._state = state
+        self._known = state.known
         self._facts = facts
         self._no_holder_slot = ProblemSlot(agent.report_problem)
         self._differing_settings_slot = ProblemSlot(agent.report_problem)
@@ -81,12 +88,12 @@ class LeaseProblems:
         self.outage = ""
         """Why the resource has no holder, once that is a problem."""
 
-    def update(self, now: float, state: LeaseState) -> float:
+    def update(self, now: float) -> float:
         """Look at the state; return when to do so again even if nothing happens."""
-        self._set(self._differing_settings_slot, self._differing_settings(state))
-        self._set(self._too_many_voters_slot, self._too_many_voters(state))
-        due = min(self._update_outage(now, state), self._update_witness(now, state))
-        return min(due, self._update_spare(now, state))
+        self._set(self._differing_settings_slot, self._differing_settings())
+        self._set(self._too_many_voters_slot, self._too_many_voters())
+        due = min(self._update_outage(now), self._update_witness(now))
+        return min(due, self._update_spare(now))
 
     def note_witness(self, name: str, *, can_vote: bool) -> None:
         """Record that a witness has answered, and whether it knows ballots, as Serf does not."""
@@ -95,62 +102,65 @@ class LeaseProblems:
         else:
             self._serf_witnesses.add(name)
 
-    def _update_outage(self, now: float, state: LeaseState) -> float:
+    def _update_outage(self, now: float) -> float:
         """Report a lack of a holder that outlasts a failover; return when to look again."""
-        unheard_until = self._unheard_until(now, state)
-        self._last_candidates = state.known.view.order or self._last_candidates
+        unheard_until = self._unheard_until(now)
+        self._last_candidates = self._known.view.order or self._last_candidates
         # A follower has no candidate while its leader has no holder, which the leader reports.
-        is_waiting = bool(self._facts.leader) and not state.known.view.order
+        is_waiting = bool(self._facts.leader) and not self._known.view.order
         # A job is handed over only between its runs, so the wait for a run's end is no outage.
-        is_unheld = _lacks_holder(state) and not (self._facts.is_job and _is_handing_over(state))
-        if is_waiting or not (is_unheld or self._is_held_by_stranger(state)):
+        is_unheld = _lacks_holder(self._state) and not (
+            self._facts.is_job and _is_handing_over(self._state)
+        )
+        if is_waiting or not (is_unheld or self._is_held_by_stranger()):
             self._unheld_since = math.inf
             self.outage = ""
             self._set(self._no_holder_slot, None)
             return math.inf
         self._unheld_since = min(self._unheld_since, now)
         # A normal failover takes until the last holder's request has expired.
-        due = max(self._unheld_since + state.known.terms.memory + GRACE, unheard_until)
+        due = max(self._unheld_since + self._known.terms.memory + GRACE, unheard_until)
         if now < due:
             self.outage = ""
             self._set(self._no_holder_slot, None)
             return due
         # From now on this is a warning, but not always an outage.
-        is_restarting = bool(state.rivals) and state.known.terms.awaits_restart
+        is_restarting = bool(self._state.rivals) and self._known.terms.awaits_restart
         outage_at = self._unheld_since + RESTART_MAX if is_restarting else due
-        is_outage = now >= outage_at and not state.known.view.is_taken_out
-        self._set(self._no_holder_slot, self._why_unheld(state, is_outage=is_outage))
+        is_outage = now >= outage_at and not self._known.view.is_taken_out
+        self._set(self._no_holder_slot, self._why_unheld(is_outage=is_outage))
         return outage_at if now < outage_at else math.inf
 
-    def _unheard_until(self, now: float, state: LeaseState) -> float:
+    def _unheard_until(self, now: float) -> float:
         """Return until when no missing holder is reported, because a quorum has just come back.
 
         A node that returns from a partition gets half a term to ask the voters, one of which may
         hold. While too few voters are alive, there is no such delay.
         """
-        view = state.known.view
-        terms = state.known.terms
+        view = self._known.view
+        terms = self._known.terms
         if sum(name not in view.failed for name in view.voters) < terms.quorum:
             self._quorum_alive_since = math.inf
             return -math.inf
         self._quorum_alive_since = min(self._quorum_alive_since, now)
         return self._quorum_alive_since + terms.term / 2
 
-    def _update_witness(self, now: float, state: LeaseState) -> float:
+    def _update_witness(self, now: float) -> float:
         """Warn of a silent witness: without it, a pair works only until one of the two fails."""
         # In these phases a member asks all voters often enough for silence to mean something.
-        is_asking = state.phase in (Phase.LOOKING, Phase.HOLDING) and state.known.view.has_joined
-        answering = {vote.voter for vote in state.known.answering} if self._witnesses else ()
+        known = self._known
+        is_asking = self._state.phase in (Phase.LOOKING, Phase.HOLDING) and known.view.has_joined
+        answering = {vote.voter for vote in known.answering} if self._witnesses else ()
         silent = [name for name in self._witnesses if name not in answering]
         if not (is_asking and silent):
             self._unwitnessed_since = math.inf
             self._set(self._silent_witness_slot, None)
             return math.inf
         self._unwitnessed_since = min(self._unwitnessed_since, now)
-        due = self._unwitnessed_since + state.known.terms.term + GRACE
+        due = self._unwitnessed_since + known.terms.term + GRACE
         if now < due:
             return due
-        if silent[0] not in state.known.view.voters:
+        if silent[0] not in known.view.voters:
             why = "is no member"
             remedy = "start it, or correct `witnesses`"
         elif silent[0] in self._serf_witnesses:
@@ -159,20 +169,20 @@ class LeaseProblems:
         else:
             why = "does not answer"
             remedy = "start it, or check that UDP reaches it"
-        cause = f"{self._agent.plugin} {self._name}: the witness {silent[0]} {why}"
+        cause = f"{self._subject}: the witness {silent[0]} {why}"
         due_to = due_to_any(
             member.name for member in self._agent.missing_members() if member.name == silent[0]
         )
         self._set(self._silent_witness_slot, NodeProblem("quorum", cause, remedy, due_to=due_to))
         return math.inf
 
-    def _update_spare(self, now: float, state: LeaseState) -> float:
+    def _update_spare(self, now: float) -> float:
         """As the holder, warn if no voter is to spare, unless a silent witness is reported."""
-        known = state.known
-        terms = state.known.terms
+        known = self._known
+        terms = known.terms
         # If the quorum is all voters, none was ever to spare. A follower has its leader's voters,
         # so the leader warns for it.
-        is_judged = state.phase is Phase.HOLDING and 1 < terms.quorum < terms.members
+        is_judged = self._state.phase is Phase.HOLDING and 1 < terms.quorum < terms.members
         answering = known.answering if is_judged and not self._facts.leader else None
         if answering is None or len(answering) != terms.quorum:
             self._no_spare_voter_since = math.inf
@@ -184,7 +194,7 @@ class LeaseProblems:
             return due
         names = ", ".join(sorted(vote.voter for vote in answering))
         cause = (
-            f"{self._agent.plugin} {self._name} will stop if one more voter fails: its quorum is "
+            f"{self._subject} will stop if one more voter fails: its quorum is "
             f"{terms.quorum}, and only {names} answer"
         )
         missing = [member.name for member in self._agent.missing_members()]
@@ -197,12 +207,12 @@ class LeaseProblems:
         )
         return math.inf
 
-    def _too_many_voters(self, state: LeaseState) -> NodeProblem | None:
+    def _too_many_voters(self) -> NodeProblem | None:
         """Return a problem if the quorum is no majority of the voters, the unhealthy included."""
-        known = state.known
-        view = state.known.view
-        quorum = state.known.terms.quorum
-        if self._facts.leader or not view.population or not state.is_involved():
+        known = self._known
+        view = known.view
+        quorum = known.terms.quorum
+        if self._facts.leader or not view.population or not self._state.is_involved():
             return None
         unwell = [
             known.heard[name].vote
@@ -214,32 +224,34 @@ class LeaseProblems:
         if size < 2 * quorum:
             return None
         cause = (
-            f"{self._agent.plugin} {self._name}: quorum: {quorum} is no majority of {size} voters, "
+            f"{self._subject}: quorum: {quorum} is no majority of {size} voters, "
             "so a partition can have two holders"
         )
         remedy = "raise `quorum`, or let a member leave: one in maintenance still votes"
         return NodeProblem("quorum", cause, remedy)
 
-    def _is_held_by_stranger(self, state: LeaseState) -> bool:
+    def _is_held_by_stranger(self) -> bool:
         """Whether a witness has granted the lease to another pair's resource of the same name."""
-        holder = state.holder if self._witnesses else ""
-        return bool(holder) and holder not in state.known.view.voters
+        holder = self._state.holder if self._witnesses else ""
+        return bool(holder) and holder not in self._known.view.voters
 
     def _set(self, slot: ProblemSlot, problem: NodeProblem | None) -> None:
         if problem is not None and slot.current is None:
             self._agent.logger.warning("%s", problem.cause)
-        slot.set(problem and replace(problem, subject=subject_of(self._agent, self._name)))
+        slot.set(problem and replace(problem, subject=self._subject))
 
-    def _why_unheld(self, state: LeaseState, *, is_outage: bool) -> NodeProblem:
+    def _why_unheld(self, *, is_outage: bool) -> NodeProblem:
         """Return the problem of a resource without a holder.
 
         It follows from failed members only if their failure alone explains it. Otherwise a member
         that failed yesterday would hide what a shutdown or a firewall has done today.
         """
-        view = state.known.view
-        quorum = state.known.terms.quorum
-        me = state.known.name
-        answering = sorted(vote.voter for vote in state.known.answering)
+        known = self._known
+        view = known.view
+        quorum = known.terms.quorum
+        me = known.name
+        rivals = self._state.rivals
+        answering = sorted(vote.voter for vote in known.answering)
         # Nobody is alerted to the absence of a member that is in maintenance.
         down = {
             member.name
@@ -248,8 +260,8 @@ class LeaseProblems:
         }
         kind = "owner"
         at_fault = set()
-        if self._is_held_by_stranger(state):
-            why = f"a voter has granted it to {state.holder}, which is no candidate"
+        if self._is_held_by_stranger():
+            why = f"a voter has granted it to {self._state.holder}, which is no candidate"
             remedy = "resources that have a witness in common need different names"
         elif not view.has_joined and quorum < 2:
             why = f"{me} has not met its cluster since it started"
@@ -257,7 +269,7 @@ class LeaseProblems:
         elif view.is_cut_off and me in view.order:
             why = f"{me} has lost several voters at once, and one of them may be running it"
             remedy = "check its network; if they are dead, run serfctl force-leave for each"
-        elif state.phase is Phase.LOOKING and len(answering) < quorum:
+        elif self._state.phase is Phase.LOOKING and len(answering) < quorum:
             kind = "quorum"
             who = f"only {', '.join(answering)}" if answering else "none"
             verb = "answer" if len(answering) > 1 else "answers"
@@ -265,9 +277,9 @@ class LeaseProblems:
             remedy = "start the other voters, or check that UDP reaches them: run serfctl doctor"
             failed = down.intersection(view.voters)
             # Even if all other voters answered, they would be no quorum.
-            if max(len(view.voters), state.known.terms.members) - len(failed) < quorum:
+            if max(len(view.voters), known.terms.members) - len(failed) < quorum:
                 at_fault = failed
-        elif self._facts.leader and not state.rivals:
+        elif self._facts.leader and not rivals:
             why = f"it follows {self._facts.leader}, and {view.order[0]} has not started it"
             remedy = f"check that {view.order[0]} has its table, and see serfctl status there"
         elif not view.order and not self._facts.is_drained:
@@ -280,53 +292,55 @@ class LeaseProblems:
                     f"only the tag `health` excludes {', '.join(unwell)}: fix the failing checks "
                     "there, or end the maintenance"
                 )
-        elif not state.rivals and (
-            unwilling := _unwilling(state, is_drained=self._facts.is_drained)
+        elif not rivals and (
+            unwilling := _unwilling(self._state, is_drained=self._facts.is_drained)
         ):
             why = f"no candidate takes it; drained or stopping: {', '.join(unwilling)}"
             remedy = "end the maintenance of one of them: serfctl maint -disable"
-        elif state.rivals and state.known.terms.awaits_restart:
-            why = f"{state.rivals[0]} may be restarting, or still be starting or stopping it"
+        elif rivals and known.terms.awaits_restart:
+            why = f"{rivals[0]} may be restarting, or still be starting or stopping it"
             remedy = (
-                f"start serfd on {state.rivals[0]}, or wait until `wait_for_restart` or `timeout` "
+                f"start serfd on {rivals[0]}, or wait until `wait_for_restart` or `timeout` "
                 "has passed; if the host is gone for good, serfctl force-leave "
-                f"{shlex.quote(state.rivals[0])}"
+                f"{shlex.quote(rivals[0])}"
             )
-            at_fault = down.intersection(state.rivals[:1])
-        elif state.rivals:
-            why = f"{state.rivals[0]} may still be starting or stopping it"
-            remedy = f"look at the log of {state.rivals[0]}; the wait ends after `timeout`"
-            at_fault = down.intersection(state.rivals[:1])
+            at_fault = down.intersection(rivals[:1])
+        elif rivals:
+            why = f"{rivals[0]} may still be starting or stopping it"
+            remedy = f"look at the log of {rivals[0]}; the wait ends after `timeout`"
+            at_fault = down.intersection(rivals[:1])
         else:
             why = "a voter that does not answer may hold it, or no candidate takes it"
             remedy = f"check that {', '.join(view.voters)} are running and have the same table"
-        if serf_agents := self._serf_agents_in_place_of_voters(state):
+        if serf_agents := self._serf_agents_in_place_of_voters():
             why += f"; Serf neither votes nor holds, and runs on {serf_agents}"
             remedy = f"run serfd there, or {remedy}"
         self.outage = why
-        cause = f"{self._agent.plugin} {self._name} has no holder: {why}"
+        cause = f"{self._subject} has no holder: {why}"
         due_to = due_to_any(at_fault) if is_outage else ""
         return NodeProblem(kind, cause, remedy, is_outage=is_outage, due_to=due_to)
 
-    def _serf_agents_in_place_of_voters(self, state: LeaseState) -> str:
+    def _serf_agents_in_place_of_voters(self) -> str:
         """Name the members that run Serf, if too few voters remain without them."""
-        view = state.known.view
+        view = self._known.view
         living = sum(name not in view.failed for name in view.voters)
-        is_lacking = living < max(1, state.known.terms.quorum)
-        if not is_lacking or len(view.voters) >= max(1, state.known.terms.members):
+        is_lacking = living < max(1, self._known.terms.quorum)
+        if not is_lacking or len(view.voters) >= max(1, self._known.terms.members):
             return ""
         return cut(", ".join(self._agent.resources.serf_agents()), _NAMES_SIZE_MAX)
 
-    def _differing_settings(self, state: LeaseState) -> NodeProblem | None:
+    def _differing_settings(self) -> NodeProblem | None:
         """Return a problem for the first voter that has other settings, or lacks the resource."""
-        known = state.known
-        own = state.known.terms.digest
-        for name in known.view.voters if state.is_involved() else ():
+        known = self._known
+        own = known.terms.digest
+        for name in known.view.voters if self._state.is_involved() else ():
             if (heard := known.heard.get(name)) is None:
                 continue
             # Only the holder reports a STRANGER: a standby asks so rarely that it would still warn
             # long after the table was added.
-            is_sure = state.phase is Phase.HOLDING and (heard.vote.uptime or 0.0) > PLUGINS_START
+            is_sure = (
+                self._state.phase is Phase.HOLDING and (heard.vote.uptime or 0.0) > PLUGINS_START
+            )
             remedy = "give all candidates the same table, and reload them"
             if differing := _differences(own, heard.vote.settings):
                 why = f"has other settings: {differing}"
@@ -342,7 +356,7 @@ class LeaseProblems:
                     remedy = f"{failed_start}; if not, install the plugin, or set `holder_tags`"
             else:
                 continue
-            cause = f"{self._agent.plugin} {self._name}: {name} {why}"
+            cause = f"{self._subject}: {name} {why}"
             return NodeProblem("settings", cause, remedy, nodes=(known.name, name))
         return None
 

@@ -64,11 +64,10 @@ class LeaseReport:
             outage: why nobody holds it.
             outage_at: when the start that fails here becomes an outage; infinite if none fails.
         """
-        state = self._state
         known = self._known
         members = self._session.membership_view
-        is_holding = state.phase is Phase.HOLDING
-        self._note_holder(now, state.holder)
+        is_holding = self._state.phase is Phase.HOLDING
+        self._note_holder(now, self._state.holder)
         is_moved = is_holding and self._overrides.is_this_node_chosen(now)
         first = members.order[0] if members.order else known.name
         # When the move's effect ends, the best candidate takes the resource back, unless the lease

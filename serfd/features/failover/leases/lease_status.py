@@ -15,10 +15,10 @@ class LeaseStatus:
 
     def __init__(self, agent: PluginAgent, name: str, key: bytes, session: Session) -> None:
         self._session = session
-        self._facts = Circumstances()
-        self.problems = LeaseProblems(agent, name, self._facts, session.witnesses)
+        self.facts = Circumstances()
+        self.problems = LeaseProblems(agent, name, session.state, self.facts, session.witnesses)
         """The lease's entries in `serfctl status`."""
-        self.listing = LeaseReport(agent, name, key, session, self._facts)
+        self.listing = LeaseReport(agent, name, key, session, self.facts)
         """The lease's entry in `serfctl owner`, through which moves and drains reach it."""
         self._errors: dict[object, tuple[str, float]] = {}
         """For each user of the lease, its error and the time from which that is an outage."""
@@ -34,35 +34,19 @@ class LeaseStatus:
 
     def set_condition(self, condition: str, fault: NodeProblem | None) -> bool:
         """Record whether the resource works here, and why not; return whether that is news."""
-        is_news = (condition, fault) != (self._facts.condition, self._facts.fault)
-        self._facts.condition = condition
-        self._facts.fault = fault
+        is_news = (condition, fault) != (self.facts.condition, self.facts.fault)
+        self.facts.condition = condition
+        self.facts.fault = fault
         return is_news
-
-    def set_leader(self, name: str) -> None:
-        """Record that the resource follows the resource `name`."""
-        self._facts.leader = name
-
-    def set_tableless(self) -> None:
-        """Record that the resource comes from a plugin's code, and not from a table of settings."""
-        self._facts.has_table = False
 
     def note_job(self) -> None:
         """Record that the resource is a job."""
-        self._facts.is_job = True
-
-    def set_excluded(self, reason: str) -> None:
-        """Record why membership does not make this node a candidate; empty if it does."""
-        self._facts.excluded = reason
-
-    def note_asked(self, now: float) -> None:
-        """Record that the other voters are being sent a ballot."""
-        self._facts.asked_at = now
+        self.facts.is_job = True
 
     def update(self, now: float) -> None:
         """Publish the present state of the lease, and set `due`."""
-        self._facts.is_drained = self._session.overrides.is_drained
-        due = self.problems.update(now, self._session.state)
+        self.facts.is_drained = self._session.overrides.is_drained
+        due = self.problems.update(now)
         error = "; ".join(why for why, _ in self._errors.values() if why)
         outage_at = min((at for _, at in self._errors.values()), default=math.inf)
         listing_due = self.listing.update(

@@ -6,13 +6,13 @@ this class, a resource that no candidate can start would seem well after each su
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from serfd.base.problem_ids import resource_subject
 from serfd.base.problems import NodeProblem, ProblemSet, printable
 from serfd.events import Status
 from serfd.features.failover.operations.questions import Ask, Survey
@@ -80,29 +80,28 @@ def needs_problem(down: Down | None, facts: Facts, now: float) -> bool:
     return not (down.is_doubtful and facts.may_run_elsewhere)
 
 
+@dataclass(eq=False, repr=False)
 class Downtime:
-    """Lists the outages of resources that their leases do not; asks nobody while none is down."""
+    """Lists the outages of resources that their leases do not; asks nobody while none is down.
 
-    def __init__(
-        self,
-        agent: "Agent",
-        reports: Callable[[], Collection[Report]],
-        survey: Callable[[Iterable[str], Ask], Awaitable[Survey]],
-    ) -> None:
-        """`reports` returns this node's current reports, and `survey` asks living members."""
-        self._agent = agent
-        self._reports = reports
-        self._survey = survey
-        self._problems = ProblemSet(agent.report_problem)
+    `reports` returns this node's current reports, and `survey` asks living members.
+    """
+
+    _agent: "Agent"
+    _reports: Callable[[], Collection[Report]]
+    _survey: Callable[[Iterable[str], Ask], Awaitable[Survey]]
+
+    def __post_init__(self) -> None:
+        self._problems = ProblemSet(self._agent.report_problem)
         """By subject, a problem for each outage in `_down` that its lease does not report."""
         self._down: dict[str, Down] = {}
         self._subjects_being_asked: set[str] = set()
-        self._timer = Timer(agent.reactor, self._look)
+        self._timer = Timer(self._agent.reactor, self._look)
         self._is_stopped = False
 
     def changed(self, report: Report) -> None:
         """Take a new report of one of this node's leases."""
-        if _subject(report) in self._down or report.outage_at is not None:
+        if report.subject in self._down or report.outage_at is not None:
             self._plan_look(0.0)
         elif report.problem:
             # The problem may turn into an outage without a new report, so keep looking.
@@ -110,7 +109,7 @@ class Downtime:
 
     def told(self, report: Report, outage_in: float) -> None:
         """A holder has failed to start a resource, which is an outage in `outage_in` seconds."""
-        self._note_down(_subject(report), self._agent.reactor.seconds() + outage_in)
+        self._note_down(report.subject, self._agent.reactor.seconds() + outage_in)
         self._plan_look(INTERVAL)
 
     def stop(self) -> None:
@@ -132,7 +131,7 @@ class Downtime:
         # While a reload replaces a lease, there are two reports, or none for a moment. The one that
         # runs the resource is sorted last, and so wins in `own`.
         reports = sorted(self._reports(), key=lambda lease: lease.state != RELEASED)
-        own = {_subject(report): report for report in reports if report.voters}
+        own = {report.subject: report for report in reports if report.voters}
         now = self._agent.reactor.seconds()
         listed = self._problems.current
         # The outages that others on this node list. Those of this class are left out, or it would
@@ -178,7 +177,7 @@ class Downtime:
 
     async def _ask(self, report: Report, outage_in: float) -> None:
         """Tell the voters that the start fails here, or ask the holder whether it has succeeded."""
-        subject = _subject(report)
+        subject = report.subject
         is_failing_here = report.outage_at is not None
         members = report.voters[:KEEPERS_MAX] if is_failing_here else (report.holder,)
         others = [name for name in members if name != self._agent.name]
@@ -192,12 +191,7 @@ class Downtime:
             found = await self._survey(others, ask)
         finally:
             self._subjects_being_asked.discard(subject)
-        states = [
-            lease.state
-            for leases in found.reports.values()
-            for lease in leases
-            if lease.key == report.key
-        ]
+        states = [lease.state for lease in found.about(report.key)]
         if not is_failing_here and HELD in states:
             self._down.pop(subject, None)
             self._problems.set(subject, None)
@@ -218,10 +212,6 @@ def _problem(subject: str) -> NodeProblem:
     cause = printable(f"{subject} is down: it runs nowhere until a candidate's start succeeds")
     remedy = "run serfctl owner to see which member is starting it, and fix the error shown there"
     return NodeProblem("owner", cause, remedy, subject=subject, is_outage=True)
-
-
-def _subject(report: Report) -> str:
-    return resource_subject(report.plugin, report.name)
 
 
 def _is_alike(listed: NodeProblem, kept: NodeProblem | None) -> bool:

@@ -39,12 +39,11 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
         others = {
             name: report for name, report in others.items() if report.state not in (HELD, TAKING)
         }
-    what = f"{own.plugin} {own.name}"
     deciding = [
         name for name, report in others.items() if report.drain == DECIDING and _may_run(report)
     ]
     if deciding:  # of two drains at the same moment, the first by name goes first
-        why = f"it is being drained too, and is a candidate for {what}"
+        why = f"it is being drained too, and is a candidate for {own.subject}"
         return [Obstacle(name, why, keeps_claim=me < name) for name in deciding]
     # This node has taken over already, or cannot for lack of a quorum: waiting would not help.
     if own.state in (HELD, TAKING) or len(set(own.voters).intersection(answering)) < own.quorum:
@@ -52,7 +51,7 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
     # A member that is stopping the resource counts on a successor even without a drain, but is
     # then not waited for if its stop fails (`problem`).
     return [
-        Obstacle(name, f"it is handing {what} over to {me}", keeps_claim=False)
+        Obstacle(name, f"it is handing {own.subject} over to {me}", keeps_claim=False)
         for name, report in others.items()
         if report.drain == HANDING_OVER or (report.state == RELEASING and not report.problem)
     ]
@@ -76,7 +75,7 @@ def needed_vote(
         return ""
     also = "".join(f" and {name}" for name in others if name in drained)
     return (
-        f"{own.plugin} {own.name} has no holder while serfd is stopped on {me}{also}: its quorum "
+        f"{own.subject} has no holder while serfd is stopped on {me}{also}: its quorum "
         f"is {own.quorum}, and the voters that remain are: {', '.join(staying) or 'none'}"
     )
 

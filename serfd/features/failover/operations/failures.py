@@ -8,6 +8,7 @@ would never be a warning for long enough to raise an alert (docs/spec/leases.md 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING
 
+from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
@@ -68,31 +69,27 @@ class _Failure:
         self.problem.set(problem)
 
 
-class Failures:
-    """Lists the resources that have failed on this node; asks nobody while there are none."""
+class Failures(Struct, eq=False):
+    """Lists the resources that have failed on this node; asks nobody while there are none.
 
-    def __init__(
-        self,
-        agent: "Agent",
-        survey: Callable[[Iterable[str], Ask], Awaitable[Survey]],
-        ended: Callable[[str, str], None],
-    ) -> None:
-        """`survey` asks living members. `ended` gets the plugin and name when a warning ends."""
-        self._agent = agent
-        self._survey = survey
-        self._ended = ended
-        self._by_resource: dict[tuple[str, str], _Failure] = {}
-        self._living: Watch | None = None
-        """The living members; None while no resource has failed."""
-        self._is_stopped = False
+    `survey` asks living members. `ended` gets the plugin and name when a warning ends.
+    """
+
+    _agent: "Agent"
+    _survey: Callable[[Iterable[str], Ask], Awaitable[Survey]]
+    _ended: Callable[[tuple[str, str]], None]
+    _by_resource: dict[tuple[str, str], _Failure] = {}
+    _living: Watch | None = None
+    """The living members; None while no resource has failed."""
+    _is_stopped: bool = False
 
     def has_failed(self, report: Report) -> bool:
         """Whether the resource of this node's report has failed here, and has not worked since."""
-        return (report.plugin, report.name) in self._by_resource
+        return report.resource in self._by_resource
 
     def changed(self, report: Report) -> None:
         """Take a new report of one of this node's leases."""
-        key = report.plugin, report.name
+        key = report.resource
         failure = self._by_resource.get(key)
         if failure is None:
             if report.fault is None:
@@ -100,22 +97,26 @@ class Failures:
             failure = self._by_resource[key] = _Failure(
                 self._agent, report, report.fault, lambda: Deferred.fromCoroutine(self._ask(key))
             )
-            self._watch_living()
+            if self._living is None:
+                self._living = ClusterView(self._agent).watch(
+                    lambda member: member.status is Status.ALIVE, self._ask_returned, trusted=False
+                )
+                self._living.changes()  # the first call returns all members
         # It works here again, or all candidates are in maintenance, so that it need not run.
         if report.fault is None and (report.is_working or report.is_taken_out):
-            self.end(*key)
+            self.end(key)
             return
         failure.report, failure.fault = report, report.fault or failure.fault
         failure.show()
         self._plan_question(failure, FAILOVER_INTERVAL)
 
-    def end(self, plugin: str, name: str) -> None:
+    def end(self, key: tuple[str, str]) -> None:
         """End the warning about a resource, if there is one."""
-        failure = self._by_resource.pop((plugin, name), None)
+        failure = self._by_resource.pop(key, None)
         if failure is not None:
             failure.timer.cancel()
             failure.problem.set(None)
-            self._ended(plugin, name)
+            self._ended(key)
         if self._living is not None and not self._by_resource:
             self._living.close()
             self._living = None
@@ -125,13 +126,6 @@ class Failures:
         self._is_stopped = True
         for failure in self._by_resource.values():
             failure.timer.cancel()
-
-    def _watch_living(self) -> None:
-        if self._living is None:
-            self._living = ClusterView(self._agent).watch(
-                lambda member: member.status is Status.ALIVE, self._ask_returned, trusted=False
-            )
-            self._living.changes()  # the first call returns all members
 
     def _ask_returned(self, living: Watch) -> None:
         """Ask at once when a partition ends, before a reporter posts an outdated warning."""
@@ -147,7 +141,7 @@ class Failures:
     async def _ask(self, key: tuple[str, str]) -> None:
         """Ask the holder and voters; end the warning if the resource works, or else ask again."""
         failure = self._by_resource[key]
-        own = failure.report
+        lease_key = failure.report.key
         # The resource may have worked elsewhere during a suspension, and so have ended its alert.
         is_catching_up = self._agent.outages.situation().is_catching_up
         if is_catching_up:
@@ -157,16 +151,11 @@ class Failures:
         found = await self._survey(others, Ask(*key))
         if self._by_resource.get(key) is not failure:  # it has ended during the question
             return
-        reports = [
-            report
-            for leases in found.reports.values()
-            for report in leases
-            if report.key == own.key
-        ]
+        reports = found.about(lease_key)
         is_failing_here = failure.report.fault is not None
         works_elsewhere = any(report.is_working for report in reports)
         if works_elsewhere and not is_failing_here:
-            self.end(*key)
+            self.end(key)
             return
         failure.has_failed_elsewhere |= any(report.condition == FAILS for report in reports)
         failure.may_be_outdated = is_catching_up

@@ -1,17 +1,16 @@
-"""`ResourceQuestions`: asks other daemons for their reports about resources, and answers them.
+"""The question by which daemons ask each other for their reports about resources, and its answers.
 
 The same question also carries a move to the member that is asked, and news of a failed start.
 docs/spec/leases.md has the messages. A daemon without resources never loads this module; its core
 sends an empty answer.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
 
 from serfd.agent.asking import NoAnswer
-from serfd.agent.surveys import Asker, LongTopic
 from serfd.features.failover.operations.reports import Report
 
 
@@ -39,25 +38,14 @@ class Survey(NamedTuple):
     older: list[str]
     """The members that run Serf."""
 
+    def about(self, key: bytes) -> list[Report]:
+        """Return all members' reports about the lease with this key."""
+        return [report for own in self.reports.values() for report in own if report.key == key]
 
-class ResourceQuestions:
-    """Asks and answers the question, and sorts the asked members by how they have answered."""
-
-    def __init__(self, agent: Asker, reply: Callable[[Ask], list[Report]]) -> None:
-        """`reply` returns the reports of this node."""
-        self._topic = LongTopic(agent, "/resources", Ask, list[Report], lambda _, ask: reply(ask))
-
-    async def survey(self, members: Iterable[str], ask: Ask) -> Survey:
-        """Ask members for their reports."""
-        return self._sorted(await self._topic.survey(members, ask))
-
-    async def reach(self, member: str) -> Survey:
-        """Ask one member for all its reports, with more patience than a survey has."""
-        return self._sorted({member: await self._topic.ask(member, Ask(), insist=True)})
-
-    @staticmethod
-    def _sorted(answers: Mapping[str, list[Report] | NoAnswer]) -> Survey:
-        result = Survey({}, [], [])
+    @classmethod
+    def of(cls, answers: Mapping[str, list[Report] | NoAnswer]) -> "Survey":
+        """Sort the asked members by how they have answered."""
+        result = cls({}, [], [])
         for member, answer in answers.items():
             match answer:
                 case NoAnswer.SILENT:

@@ -4,7 +4,10 @@ A plugin that stops cannot know whether it has a successor, so the daemon cleans
 """
 
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
+
+from twisted.python.failure import Failure
 
 from serfd.base.errors import CommandError
 from serfd.events import UNFIT
@@ -16,28 +19,27 @@ if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.agent.agent import Agent
 
 
+@dataclass(eq=False, repr=False)
 class Removals:
-    """Deletes the tag `unfit-NAME` of each resource that this node no longer has."""
+    """Deletes the tag `unfit-NAME` of each resource that this node no longer has.
 
-    def __init__(
-        self,
-        agent: "Agent",
-        reports: Callable[[], Collection[Report]],
-        removed: Callable[[str, str], None],
-    ) -> None:
-        """`reports` returns this node's current reports; `removed` gets a plugin and a name."""
-        self._agent = agent
-        self._reports = reports
-        self._gone_for_good = removed
+    `reports` returns this node's current reports; `removed` gets a plugin and a name.
+    """
+
+    _agent: "Agent"
+    _reports: Callable[[], Collection[Report]]
+    _gone_for_good: Callable[[tuple[str, str]], None]
+
+    def __post_init__(self) -> None:
         self._ended_leases: set[tuple[str, str]] = set()
         """By plugin and name. A new lease may yet replace each."""
-        self._timer = Timer(agent.reactor, self._look)
+        self._timer = Timer(self._agent.reactor, self._look)
         self._is_stopped = False
 
     def lease_ended(self, report: Report) -> None:
         """Take the last report of a lease, and check later whether a new lease has replaced it."""
         if not self._is_stopped:
-            self._ended_leases.add((report.plugin, report.name))
+            self._ended_leases.add(report.resource)
             self._timer.set(RELOAD)
 
     def stop(self) -> None:
@@ -48,7 +50,7 @@ class Removals:
     def _look(self) -> None:
         """Clean up after each ended lease without a successor, once its plugin runs or is gone."""
         agent = self._agent
-        present = {(report.plugin, report.name) for report in self._reports()}
+        present = {report.resource for report in self._reports()}
         # A plugin that is listed but does not run may yet come back with the same resource.
         awaited = {status.name for status in agent.plugins() if status.state != "running"}
         missing = self._ended_leases - present
@@ -56,12 +58,12 @@ class Removals:
         # The tag does not name the plugin, so resources with the same name share it.
         in_use = {name for _, name in present | self._ended_leases}
         for plugin, name in sorted(missing - self._ended_leases):
-            self._gone_for_good(plugin, name)
+            self._gone_for_good((plugin, name))
             # Only these two values are serfd's own: "1" for an unfit node, `DRAINED` for a drained
             # one.
             if name not in in_use and agent.tags.get(UNFIT + name) in ("1", DRAINED):
                 # The deletion is announced even if it cannot be stored, so an error is ignored.
                 deleted = agent.update_tags({}, delete=[UNFIT + name], store_first=False)
-                _ = deleted.addErrback(lambda failure: failure.trap(CommandError))
+                _ = deleted.addErrback(Failure.trap, CommandError)
         if self._ended_leases:
             self._timer.set(RELOAD)

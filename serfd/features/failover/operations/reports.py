@@ -5,6 +5,7 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct
 
+from serfd.base.problem_ids import resource_subject
 from serfd.base.problems import NodeProblem
 
 RELEASED: Final = "released"
@@ -76,6 +77,16 @@ class Report(Struct, frozen=True, array_like=True):
     """What the member finds wrong with the resource that it holds. Other members do not get it."""
 
     @property
+    def resource(self) -> tuple[str, str]:
+        """The plugin and the name."""
+        return self.plugin, self.name
+
+    @property
+    def subject(self) -> str:
+        """What problems and messages call the resource: `owner db`."""
+        return resource_subject(self.plugin, self.name)
+
+    @property
     def is_working(self) -> bool:
         """Whether the member has started the resource, and has no doubt that it works."""
         return self.state == HELD and self.condition == WORKS
@@ -131,7 +142,7 @@ def by_resource(reports: Mapping[str, Iterable[Report]]) -> list[Reports]:
     for member, own in sorted(reports.items()):
         # While a reload replaces a lease there are two; the one that runs the resource counts.
         for report in sorted(own, key=lambda lease: lease.state != RELEASED):
-            groups = found.setdefault((report.plugin, report.name, report.key), [])
+            groups = found.setdefault((*report.resource, report.key), [])
             # A witness may vote on both resources, so it links nothing. Reports without voters
             # share the name "", and so count as one resource. A report merges all groups that it
             # overlaps.
@@ -157,7 +168,7 @@ def conclude(reports: Reports, date: float) -> Resource:
     if running and not (hearsay and reports[running[0]].state == RELEASING):
         holder = running.pop(0)
         best = reports[holder]
-        state = reports[holder].state
+        state = best.state
     else:
         best = max(hearsay or reports.values(), key=lambda report: len(report.answering))
         holder, state = (best.holder, HELD) if hearsay else ("", UNHELD)

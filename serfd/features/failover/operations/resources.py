@@ -16,17 +16,16 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from serfd.agent.arguments import checks_arguments
-from serfd.agent.surveys import SharedSurvey
+from serfd.agent.surveys import LongTopic, SharedSurvey
 from serfd.base.bounded import BoundedMap
 from serfd.base.errors import CommandError
-from serfd.base.text import nearest
 from serfd.client.commands import MOVE_TIMEOUT
 from serfd.events import Status
 from serfd.features.failover.operations.downtime import Downtime
 from serfd.features.failover.operations.drain_rules import needed_vote, obstacles
 from serfd.features.failover.operations.failures import Failures
 from serfd.features.failover.operations.inheritances import Inheritances
-from serfd.features.failover.operations.questions import Ask, ResourceQuestions, Survey
+from serfd.features.failover.operations.questions import Ask, Survey
 from serfd.features.failover.operations.removals import Removals
 from serfd.features.failover.operations.reports import (
     DECIDING,
@@ -44,6 +43,7 @@ from serfd.features.failover.operations.reports import (
     by_resource,
     conclude,
 )
+from serfd.features.member_names import check_alive, did_you_mean
 from serfd.features.services.drain.held_resources import Obstacle
 from serfd.protocol.serf.own_tags import is_from_serf
 from serfd.system.net.wakeup import Wakeup
@@ -83,7 +83,8 @@ class Resources:
         self._listeners: dict[int, Callable[[Order], None]] = {}
         self._reports: dict[int, Report] = {}
         self._report_changes = Wakeup(agent.reactor)
-        self._is_drained = False
+        self.is_drained = False
+        """Whether this node takes nothing, and gives up what another candidate can take."""
         self._is_stopping = False
         self._awaiting_successor: set[int] = set()
         """The sessions that have held since this node was drained."""
@@ -97,7 +98,7 @@ class Resources:
         self._idle_until = -math.inf
         """Until when listings skip the members in `_idle`, on the reactor's clock."""
         self._surveys = SharedSurvey(self._survey)
-        self._questions = ResourceQuestions(agent, self._reply)
+        self._topic = LongTopic(agent, "/resources", Ask, list[Report], self._reply)
         self._downtime = Downtime(agent, self._reports.values, self._ask_living)
         self._failures = Failures(agent, self._ask_living, self._failure_ended)
         self._removals = Removals(agent, self._reports.values, self._failures.end)
@@ -129,15 +130,10 @@ class Resources:
 
     # For the daemon's maintenance.
 
-    @property
-    def is_drained(self) -> bool:
-        """Whether this node takes nothing, and gives up what another candidate can take."""
-        return self._is_drained
-
     def set_drained(self, *, is_drained: bool) -> None:
         """Start or stop handing this node's resources to other candidates."""
-        if is_drained is not self._is_drained:
-            self._is_drained = is_drained
+        if is_drained is not self.is_drained:
+            self.is_drained = is_drained
             # The drain waits for a successor to all that runs here now; `report` adds later ones.
             running = {
                 session for session, report in self._reports.items() if report.state != RELEASED
@@ -146,14 +142,6 @@ class Resources:
             self._report_changes.wake()
             for listener in tuple(self._listeners.values()):
                 listener(Order(is_drained))
-
-    def handed_over(self, timeout: float) -> "Deferred[list[str]]":
-        """Wait until others have started what this drained node held.
-
-        Returns a sentence about each resource for which that has not happened: after `timeout`
-        seconds, or as soon as only those are left that no other member can take.
-        """
-        return Deferred.fromCoroutine(self._handed_over(timeout))
 
     async def drain_obstacles(self) -> list[Obstacle]:
         """Return the members that a drain of this node must wait for, because they count on it."""
@@ -165,11 +153,14 @@ class Resources:
 
     async def needed_votes(self, in_maintenance: Collection[str]) -> list[str]:
         """Return a warning for each resource that loses its quorum if this daemon stops."""
-        agent = self._agent
         # A witness may have no lease, and then knows the candidates only by their ballots.
-        found, answering = await self._look_at_all(self._own_voters() | agent.votes.voter.askers)
+        found, answering = await self._look_at_all(
+            self._own_voters() | self._agent.votes.voter.askers
+        )
         warnings = (
-            needed_vote(agent.name, reports, answering=answering, in_maintenance=in_maintenance)
+            needed_vote(
+                self._agent.name, reports, answering=answering, in_maintenance=in_maintenance
+            )
             for reports in found
         )
         return list(filter(None, warnings))
@@ -177,10 +168,10 @@ class Resources:
     def kept_in_maintenance(self) -> list[str]:
         """Return a sentence for each resource that maintenance without a drain leaves here."""
         return sorted(
-            f"{report.plugin} {report.name} stays on {self._agent.name}: only a drain hands it over"
+            f"{report.subject} stays on {self._agent.name}: only a drain hands it over"
             for report in self._reports.values()
             # If the resource's `tags` exclude this node now, it moves anyway.
-            if report.state in (HELD, TAKING) and not (report.minds_maintenance or self._is_drained)
+            if report.state in (HELD, TAKING) and not (report.minds_maintenance or self.is_drained)
         )
 
     # For the leases.
@@ -217,7 +208,7 @@ class Resources:
         self._downtime.changed(report)
         self._failures.changed(self._current(report))
         self._report_changes.wake()
-        if self._is_drained and report.state != RELEASED:
+        if self.is_drained and report.state != RELEASED:
             self._awaiting_successor.add(session)
         # Note the success on all moves to this session, so that `_pass_move_on` can tell later that
         # it has had the resource and has let go.
@@ -232,23 +223,20 @@ class Resources:
         """
         if report.state in (HELD, TAKING):
             return report
-        resource = (report.plugin, report.name)
         newest_first = reversed(self._reports.values())
-        return next(
-            (newer for newer in newest_first if (newer.plugin, newer.name) == resource), report
-        )
+        return next((newer for newer in newest_first if newer.resource == report.resource), report)
 
-    def _reply(self, ask: Ask) -> list[Report]:
+    def _reply(self, _: str, ask: Ask) -> list[Report]:
         """Return the reports that a member asks for, and act on a move or an outage in `ask`."""
         now = self._agent.reactor.seconds()
         # An empty name asks for all resources. Any other asks for that one and its followers.
         sessions = [
             session
             for session, report in self._reports.items()
-            if ask.name in ("", report.leader)
-            or (report.plugin, report.name) == (ask.plugin, ask.name)
+            if ask.name in ("", report.leader) or report.resource == (ask.plugin, ask.name)
         ]
-        for report in (self._reports[session] for session in sessions):
+        for session in sessions:
+            report = self._reports[session]
             if ask.outage_in is not None and report.name == ask.name:
                 self._downtime.told(report, ask.outage_in)
         is_move = bool(ask.name and ask.chosen_for)
@@ -263,25 +251,24 @@ class Resources:
         ]
 
     def _report_for_others(self, session: int, report: Report, now: float) -> Report:
+        if self.is_drained:
+            drain = HANDING_OVER if session in self._awaiting_successor else DRAINED
+        else:
+            drain = DECIDING if self.deciding else ""
         return replace(
             report,
             # The members' clocks differ, so the time travels as an age.
             since=None if report.since is None else now - report.since,
-            drain=self._drain_of(session),
+            drain=drain,
             # A lease forgets a failure when it lets go, but `Failures` does not.
             condition=FAILS if self._failures.has_failed(report) else report.condition,
             fault=None,
         )
 
-    def _failure_ended(self, plugin: str, name: str) -> None:
+    def _failure_ended(self, resource: tuple[str, str]) -> None:
         for session, report in list(self._reports.items()):
-            if (report.plugin, report.name) == (plugin, name) and session in self._listeners:
-                self._listeners[session](Order(self._is_drained, has_recovered=True))
-
-    def _drain_of(self, session: int) -> str:
-        if self._is_drained:
-            return HANDING_OVER if session in self._awaiting_successor else DRAINED
-        return DECIDING if self.deciding else ""
+            if report.resource == resource and session in self._listeners:
+                self._listeners[session](Order(self.is_drained, has_recovered=True))
 
     def _pass_move_on(self, session: int, ask: Ask) -> Report | None:
         """Pass a move on to a lease, and return its report.
@@ -298,20 +285,17 @@ class Resources:
             why = "had it and has let go, because of another move or a lost lease"
             return replace(report, hindrance=f"{self._agent.name} {why}")
         self._has_move_succeeded.renew(move, has_held or report.is_moved)
-        self._listeners[session](Order(self._is_drained, ask.chosen_for))
+        self._listeners[session](Order(self.is_drained, ask.chosen_for))
         return self._reports.get(session)  # the order may have changed it already
 
     # Listing.
 
     async def _survey(self) -> ResourceList:
-        agent = self._agent
         now = self._agent.reactor.seconds()
         living = self._living()
         # A dashboard asks again and again, and in a large cluster few members have resources.
         skipped = self._idle if now < self._idle_until else {}
-        found = await self._questions.survey(
-            (name for name in living if name not in skipped), Ask()
-        )
+        found = await self._ask((name for name in living if name not in skipped), Ask())
         # This listing has asked all members. Skip the idle ones for long enough to stay within
         # `IDLE_QUESTIONS_MAX`: 10 s if there are 1,000, and not at all if there are fewer than 100.
         if not skipped:
@@ -320,7 +304,7 @@ class Resources:
             self._idle_until = now + len(self._idle) // IDLE_QUESTIONS_MAX
         older = [*found.older, *(name for name in living if skipped.get(name))]
         resources = [
-            conclude(reports, agent.wall_clock()) for reports in by_resource(found.reports)
+            conclude(reports, self._agent.wall_clock()) for reports in by_resource(found.reports)
         ]
         return ResourceList(resources, sorted(found.silent), sorted(older))
 
@@ -331,18 +315,20 @@ class Resources:
     async def _look(self, report: Report, members: Iterable[str]) -> Reports:
         """Return what some members report now about the resource of an earlier report."""
         found = await self._ask_living(members, Ask(report.plugin, report.name))
-        groups = by_resource(found.reports)
         return {
             name: current
-            for group in groups
+            for group in by_resource(found.reports)
             for name, current in group.items()
             if current.key == report.key
         }
 
+    async def _ask(self, members: Iterable[str], ask: Ask) -> Survey:
+        return Survey.of(await self._topic.survey(members, ask))
+
     async def _ask_living(self, members: Iterable[str], ask: Ask) -> Survey:
         known = filter(None, map(self._agent.member, members))
         living = [member.name for member in known if member.status is Status.ALIVE]
-        return await self._questions.survey(living, ask)
+        return await self._ask(living, ask)
 
     # Moving.
 
@@ -368,13 +354,13 @@ class Resources:
                 why = why if yet_to_start is report else f"its follower {yet_to_start.name}: {why}"
                 raise CommandError(f"{failed} within {timeout:g} s: {why}")
             await self._report_changes.wait(POLL_INTERVAL)
-            found = await self._questions.survey([to], ask)
+            found = await self._ask([to], ask)
             # A lost packet does not end the move, as long as membership lists the target as living.
             if found.silent and to in self._living():
                 continue
             if to not in found.reports:
                 raise CommandError(f"{failed}: it no longer answers")
-            own = [lease for lease in found.reports[to] if lease.key == report.key]
+            own = found.about(report.key)
             if not own:
                 raise CommandError(f"{failed}: it is no longer configured for it")
             # During a reload there are two leases; the one that runs the resource counts.
@@ -390,12 +376,8 @@ class Resources:
 
     async def _find(self, name: str, to: str) -> Report:
         """Return what the member `to` reports about the resource that the operator has named."""
-        member = self._agent.member(to)
-        if member is None:
-            raise CommandError(f"there is no member {to!r}{_hint(to, self._living())}")
-        if member.status is not Status.ALIVE:
-            raise CommandError(f"{to} is not alive: its status is {member.status.name.lower()}")
-        found = await self._questions.reach(to)
+        check_alive(to, self._agent.member(to), self._living())
+        found = Survey.of({to: await self._topic.ask(to, Ask(), insist=True)})
         if found.silent:
             raise CommandError(f"{to} does not answer over UDP: run serfctl doctor")
         if found.older:
@@ -406,7 +388,7 @@ class Resources:
             names = " or ".join(f"{report.plugin}:{report.name}" for report in named)
             raise CommandError(f"several resources have the name {name!r}: say {names}")
         if not named:
-            hint = _hint(name, [report.name for report in own])
+            hint = did_you_mean(name, [report.name for report in own])
             raise CommandError(f"{to} is not configured for a resource {name!r}{hint}")
         return named[0]
 
@@ -420,10 +402,15 @@ class Resources:
         if not members:
             return [], set()
         living = set(self._living())
-        found = await self._questions.survey(sorted({self._agent.name, *members} & living), Ask())
+        found = await self._ask(sorted({self._agent.name, *members} & living), Ask())
         return by_resource(found.reports), living.difference(found.silent)
 
-    async def _handed_over(self, timeout: float) -> list[str]:
+    async def handed_over(self, timeout: float) -> list[str]:
+        """Wait until others have started what this drained node held.
+
+        Returns a sentence about each resource for which that has not happened: after `timeout`
+        seconds, or as soon as only those are left that no other member can take.
+        """
         deadline = self._agent.reactor.seconds() + timeout
         while True:
             causes = []
@@ -445,10 +432,10 @@ class Resources:
                 else:
                     self._awaiting_successor.discard(session)
                     continue
-                causes.append(f"{report.plugin} {report.name} {cause}")
-            if not may_change or self._agent.reactor.seconds() >= deadline:
-                return sorted(causes)
+                causes.append(f"{report.subject} {cause}")
             left = deadline - self._agent.reactor.seconds()
+            if not may_change or left <= 0:
+                return sorted(causes)
             await self._report_changes.wait(min(left, POLL_INTERVAL) if asks_others else left)
 
     async def _why_not_handed_over(self, report: Report) -> str:
@@ -483,11 +470,6 @@ def _spellings(report: Report) -> list[str]:
     """Return the names by which an operator may call a resource: an address needs no `/24`."""
     names = {report.name, report.name.rpartition("/")[0] or report.name}
     return [*names, *(f"{report.plugin}:{name}" for name in names)]
-
-
-def _hint(name: str, known: Iterable[str]) -> str:
-    near = nearest(name, known)
-    return f"; did you mean {near!r}?" if near else ""
 
 
 def _why_delayed(reports: Reports, member: str) -> str:

@@ -18,49 +18,52 @@ could start a second copy (leases.md §4, Exclusion). So the holder keeps passin
 its lease: `is_running`, `is_starting` and `stuck_for`. They are what the next holder waits for.
 """
 
+from dataclasses import dataclass
+
 from serfd.base.limits import Backoff
 
 RETRY_MIN = 1.0
 """Seconds to wait after a failure; twice as long after each further one."""
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class HolderState:
     """The goal and the progress of one `Holder`. Only its own methods change its attributes."""
 
-    def __init__(self, *, timeout: float, retry_max: float) -> None:
-        self._failed_release_timeout = timeout
-        self._backoff = Backoff(first=RETRY_MIN, longest=retry_max)
+    timeout: float
+    """Seconds for which a resource counts as running while its release fails."""
+    retry_max: float
 
-        # What is wanted?
-        self.is_wanted = False
-        """The goal: whether this node should have the resource."""
+    # What is wanted?
+    is_wanted: bool = False
+    """The goal: whether this node should have the resource."""
 
-        # What is in progress?
-        self.is_busy = False
-        """Whether the holder is in a step, or waits for a program that an earlier daemon left."""
-        self.is_taking = False
-        """Whether the step in progress takes the resource."""
-        self.is_abandoned = False
-        """Whether a hook has given up waiting for the step in progress, which may outlast serfd."""
+    # What is in progress?
+    is_busy: bool = False
+    """Whether the holder is in a step, or waits for a program that an earlier daemon left."""
+    is_taking: bool = False
+    """Whether the step in progress takes the resource."""
+    is_abandoned: bool = False
+    """Whether a hook has given up waiting for the step in progress, which may outlast serfd."""
 
-        # What may be running?
-        self.is_held: bool | None = None
-        """Whether this node has the resource. It is None, for unknown, at first and from the
-        beginning of a step until a step succeeds."""
-        self.was_taken = False
-        """Whether a step may have taken the resource since it was last released."""
-        self._stop_by: float | None = None
-        """Until when the resource counts as running, once its release has begun."""
+    # What may be running?
+    is_held: bool | None = None
+    """Whether this node has the resource. It is None, for unknown, at first and from the
+    beginning of a step until a step succeeds."""
+    was_taken: bool = False
+    """Whether a step may have taken the resource since it was last released."""
+    _stop_by: float | None = None
+    """Until when the resource counts as running, once its release has begun."""
 
-        # How did earlier steps end?
-        self.has_acted = False
-        """Whether any step has succeeded."""
-        self.error = ""
-        """Why the last step failed; empty after a success."""
-        self.has_failed_start = False
-        """Whether `error` is that of a step which takes the resource."""
-        self._failures = 0
-        """How many steps in a row have failed to reach the present goal."""
+    # How did earlier steps end?
+    has_acted: bool = False
+    """Whether any step has succeeded."""
+    error: str = ""
+    """Why the last step failed; empty after a success."""
+    has_failed_start: bool = False
+    """Whether `error` is that of a step which takes the resource."""
+    _failures: int = 0
+    """How many steps in a row have failed to reach the present goal."""
 
     # What the lease is told.
 
@@ -143,7 +146,7 @@ class HolderState:
         # Only the first attempt to release sets the deadline. A release of what was never taken, as
         # at the daemon's start, sets none: if it fails, `stuck_for` stays 0.
         elif self.was_taken and self._stop_by is None:
-            self._stop_by = now + self._failed_release_timeout
+            self._stop_by = now + self.timeout
         if not is_repetition:
             self.is_held = None
 
@@ -158,7 +161,7 @@ class HolderState:
 
     def step_failed(self, error: str) -> float:
         """Record a failure, and return the seconds to wait before the next attempt."""
-        pause = self._backoff.pause(self._failures + 1)
+        pause = Backoff(first=RETRY_MIN, longest=self.retry_max).pause(self._failures + 1)
         self.error = error
         self.has_failed_start = self.is_taking
         # If the goal has changed during the step, this failure does not count against the new one.

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -17,28 +18,28 @@ class Heard(NamedTuple):
     asked_at: float
 
 
+@dataclass(eq=False, repr=False)
 class Knowledge:
     """What all parts of a lease read: the time, the settings, the members and their votes."""
 
-    def __init__(self, name: str, terms: Terms) -> None:
-        self.name = name
-        self.terms = terms
-        self.view = View()
-        self.now = -math.inf
-        self.round_began_at = -math.inf
-        self.first_of_round = 1
-        self.number = 0
-        """The number of the last ballot."""
-        self.sent_at = -math.inf
-        """When the last ballot was sent."""
-        self.heard: dict[str, Heard] = {}
-        """The last vote of each voter, however old."""
-        self.own: Vote | None = None
-        """The last vote of this node's own voter."""
-        self.own_until = -math.inf
-        """When the requests of the rivals in `own` expire."""
-        self.overdue_at = -math.inf
-        """When the rivals in `own` become overdue."""
+    name: str
+    terms: Terms
+    view: View = field(default_factory=View)
+    now: float = -math.inf
+    round_began_at: float = -math.inf
+    first_of_round: int = 1
+    number: int = 0
+    """The number of the last ballot."""
+    sent_at: float = -math.inf
+    """When the last ballot was sent."""
+    heard: dict[str, Heard] = field(default_factory=dict)
+    """The last vote of each voter, however old."""
+    own: Vote | None = None
+    """The last vote of this node's own voter."""
+    own_until: float = -math.inf
+    """When the requests of the rivals in `own` expire."""
+    overdue_at: float = -math.inf
+    """When the rivals in `own` become overdue."""
 
     def begin_round(self) -> None:
         """Count only votes on later ballots.

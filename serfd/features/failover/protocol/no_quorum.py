@@ -15,6 +15,7 @@ Say there is no quorum, the order is n1, n2, n3, and n1 holds.
 """
 
 import math
+from dataclasses import dataclass
 
 from serfd.features.failover.protocol.grants import MARGIN
 from serfd.features.failover.protocol.knowledge import Knowledge
@@ -23,14 +24,14 @@ from serfd.features.failover.protocol.terms import RENEWALS
 from serfd.protocol.wire.ballots import Role, Vote
 
 
+@dataclass(eq=False, repr=False)
 class NoQuorum:
     """The rules that stand in for a majority."""
 
-    def __init__(self, known: Knowledge, succession: Succession) -> None:
-        self._known = known
-        self._succession = succession
-        self.woke_at = -math.inf
-        """When this member last woke from a stall in its present holding."""
+    _known: Knowledge
+    _succession: Succession
+    woke_at: float = -math.inf
+    """When this member last woke from a stall in its present holding."""
 
     # While the quorum is 0.
 

@@ -14,6 +14,7 @@ None of these can make two members hold, because the next holder still needs the
 """
 
 import math
+from dataclasses import dataclass
 
 from serfd.features.failover.protocol.state import LeaseState
 from serfd.features.failover.protocol.terms import Phase, View
@@ -22,23 +23,23 @@ from serfd.protocol.wire.ballots import Role
 _WILLING = (Role.CANDIDATE, Role.ASKING)
 
 
+@dataclass(eq=False, repr=False)
 class Overrides:
     """Puts the target of a move first, and takes a drained node out of its own order."""
 
-    def __init__(self, state: LeaseState) -> None:
-        self._state = state
-        self.drained_at = math.inf
-        """When this node's drain began; infinite if it is not drained."""
-        self._drain_may_be_unheard = False
-        """Whether another candidate has failed to answer at some time in this drain."""
-        self.has_leader = False
-        """Whether the resource follows another one, to which moves and drains apply instead."""
-        self._move_expires_at = -math.inf
-        self._holds_by_choice = False
-        self._heir_until = -math.inf
-        self._chosen_member = ""
-        """According to this node's own voter."""
-        self._chosen_until = -math.inf
+    _state: LeaseState
+    drained_at: float = math.inf
+    """When this node's drain began; infinite if it is not drained."""
+    _drain_may_be_unheard: bool = False
+    """Whether another candidate has failed to answer at some time in this drain."""
+    has_leader: bool = False
+    """Whether the resource follows another one, to which moves and drains apply instead."""
+    _move_expires_at: float = -math.inf
+    _holds_by_choice: bool = False
+    _heir_until: float = -math.inf
+    _chosen_member: str = ""
+    """According to this node's own voter."""
+    _chosen_until: float = -math.inf
 
     @property
     def is_drained(self) -> bool:

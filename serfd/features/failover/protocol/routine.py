@@ -124,12 +124,11 @@ class Routine:
 
     def _is_steady(self) -> bool:
         """Whether time alone changes nothing, as long as the holder's renewals are granted."""
-        session = self._session
         known = self._known
         if not (self._is_quiet_standby() or self._only_awaits_renewal):
             return False
         # Without a quorum, decisions also depend on who has failed; `_count_grants` needs one too.
-        if not known.terms.quorum or not session.is_at_rest(known.now):
+        if not known.terms.quorum or not self._session.is_at_rest(known.now):
             return False
         # While a candidate is about to ask for the resource, the holder sends ballots more often.
         if self._state.expects_asker:
@@ -151,12 +150,14 @@ class Routine:
 
     def _is_quiet_standby(self) -> bool:
         """Whether a standby awaits no votes, and is not about to repeat a ballot."""
-        state = self._state
         known = self._known
-        term = self._known.terms.term
+        term = known.terms.term
         # Votes on a ballot are fresh for half a term, so none is awaited after that. A standby that
         # still repeats the end of its request is due within a term.
-        return state.phase is _STANDBY and known.sent_at + term / 2 <= known.now < state.due - term
+        return (
+            self._state.phase is _STANDBY
+            and known.sent_at + term / 2 <= known.now < self._state.due - term
+        )
 
     def _count_answers(self) -> int:
         """Return how many of the voters that used to answer have answered the last ballot."""

@@ -6,6 +6,7 @@ request, and go on refusing the next holder.
 """
 
 import math
+from dataclasses import dataclass, field
 
 from serfd.features.failover.protocol.knowledge import Knowledge
 from serfd.features.failover.protocol.terms import RENEWALS, REQUESTING, STEPS, Phase
@@ -15,19 +16,19 @@ SLOW_STEPS = 3
 """Steps between two ballots of a member that has been waiting for a whole term."""
 
 
+@dataclass(eq=False, repr=False)
 class Schedule:
     """Keeps a standby quiet, and repeats the end of a request until each voter has confirmed it."""
 
-    def __init__(self, known: Knowledge) -> None:
-        self._known = known
-        self.request_expiries: dict[str, float] = {}
-        """By name, for the other voters that may keep a request of this session."""
-        self.patience = 0.0
-        """Seconds to wait for votes before a ballot is repeated. `LeaseState` sets it; it is 0
-        unless CPU is short."""
-        self._surveyed_at = -math.inf
-        """When a ballot last went to all voters."""
-        self._surveyed_voters: tuple[str, ...] = ()
+    _known: Knowledge
+    request_expiries: dict[str, float] = field(default_factory=dict)
+    """By name, for the other voters that may keep a request of this session."""
+    patience: float = 0.0
+    """Seconds to wait for votes before a ballot is repeated. `LeaseState` sets it; it is 0
+    unless CPU is short."""
+    _surveyed_at: float = -math.inf
+    """When a ballot last went to all voters."""
+    _surveyed_voters: tuple[str, ...] = ()
 
     @property
     def surveys_at(self) -> float:
@@ -79,7 +80,7 @@ class Schedule:
         often.
         """
         known = self._known
-        terms = self._known.terms
+        terms = known.terms
         if phase is Phase.HOLDING:
             return self._end_of_pause(terms.term / (RENEWALS if is_calm else STEPS), phase)
         # The end of a request is repeated, below, until all voters have confirmed it.

@@ -99,7 +99,7 @@ class Session:
         `stuck_for` is the seconds for which a failed stop still counts as running; 0 if none does.
         """
         state = self.state
-        before = (self.state.work, self.state.stuck_until)
+        before = (state.work, state.stuck_until)
         self._work[user] = Work.STARTING if is_starting else Work(is_running)
         self._stuck_until[user] = now + stuck_for if stuck_for else -math.inf
         state.work = max(self._work.values())
@@ -206,13 +206,12 @@ class Session:
 
     def advance(self, now: float, fail_after: float = math.inf) -> None:
         """Make the transitions that are due."""
-        state = self.state
         known = self.state.known
         term = min(self.term, FAIL_AFTER_SHARE * fail_after)
         if term != known.terms.term:
             known.terms = known.terms._replace(term=term)
         known.view = self._view(now)
-        state.advance(now)
+        self.state.advance(now)
         self.overrides.note_phase(now)
 
     def take_change(self, now: float) -> Change | None:

@@ -65,7 +65,7 @@ from serfd.features.failover.protocol.watermark import Watermark
 from serfd.protocol.wire.ballots import ANY_MARK, RIVALS_MAX, Ballot, Ended, LocalRole, Role, Vote
 
 
-class _Occasion(NamedTuple):
+class _BallotCause(NamedTuple):
     """What a ballot was sent for. When any of it changes, the next ballot is sent at once."""
 
     round: int
@@ -114,7 +114,7 @@ class LeaseState:
         self._succession = Succession(self.known)
         self._no_quorum = NoQuorum(self.known, self._succession)
         self._schedule = Schedule(self.known)
-        self._occasion: _Occasion | None = None
+        self._last_cause: _BallotCause | None = None
         self._is_work_leased = False
 
     # Inputs.
@@ -165,14 +165,14 @@ class LeaseState:
     def ballots(self, *, is_urgent: bool = False) -> list[tuple[list[str], Ballot]]:
         """Return what to send now, and to whom; set `due`."""
         self._schedule.forget_expired()
-        occasion = self._present_occasion()
+        cause = self._ballot_cause()
         # A member that has never been a voter has no news for anybody. One that has just become
         # IDLE must still tell of that.
         has_begun = self.phase is not Phase.IDLE or self.known.number > 0
         is_due = is_urgent or self.known.now >= self._next_ballot_at()
         ballots = []
-        if is_due or (has_begun and occasion != self._occasion):
-            self._occasion = occasion
+        if is_due or (has_begun and cause != self._last_cause):
+            self._last_cause = cause
             ballots = self._new_ballots()
         self.due = min(self._next_ballot_at(), self._next_transition_at())
         return ballots
@@ -430,9 +430,9 @@ class LeaseState:
 
     # Ballots.
 
-    def _present_occasion(self) -> _Occasion:
+    def _ballot_cause(self) -> _BallotCause:
         known = self.known
-        return _Occasion(
+        return _BallotCause(
             round=known.first_of_round,
             phase=self.phase,
             work=self.work,
@@ -449,7 +449,7 @@ class LeaseState:
         )
 
     def _next_ballot_at(self) -> float:
-        """Return when the next ballot is due, if the occasion stays the same."""
+        """Return when the next ballot is due, if the cause stays the same."""
         is_granted = self.phase is Phase.HOLDING and self.grants.last.at >= self.known.sent_at
         is_calm = is_granted and not self.expects_asker
         return self._schedule.next_ballot_at(self.phase, is_calm=is_calm)

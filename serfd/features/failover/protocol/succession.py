@@ -9,6 +9,7 @@ A mistake here makes a failover slow. It cannot make two members hold.
 
 import math
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 
 from serfd.base.limits import Backoff
 from serfd.features.failover.protocol.knowledge import Knowledge
@@ -18,24 +19,24 @@ from serfd.protocol.wire.ballots import Role, Vote
 BIDDERS_AHEAD_MAX = 3
 
 
+@dataclass(eq=False, repr=False)
 class Succession:
     """Remembers the last holder and this member's failed bids, and gives it its place in line."""
 
-    def __init__(self, known: Knowledge) -> None:
-        self._known = known
-        self.last_holder = ""
-        """The last other member that held; empty once this one has held."""
-        self.given_back_at = -math.inf
-        """When `last_holder` gave the lease back."""
-        self._able_since = math.inf
-        """When this member could first have taken the resource."""
-        self._free_since = math.inf
-        self._collisions = 0
-        """The bids that a rival's request has defeated since somebody last held."""
-        self._collided_with = ""
-        self._later_holders: dict[str, bool] = {}
-        """For each candidate that has held since this member gave up, whether it has been unfit
-        since, which counts as having given up too. Every release shows unfitness."""
+    _known: Knowledge
+    last_holder: str = ""
+    """The last other member that held; empty once this one has held."""
+    given_back_at: float = -math.inf
+    """When `last_holder` gave the lease back."""
+    _able_since: float = math.inf
+    """When this member could first have taken the resource."""
+    _free_since: float = math.inf
+    _collisions: int = 0
+    """The bids that a rival's request has defeated since somebody last held."""
+    _collided_with: str = ""
+    _later_holders: dict[str, bool] = field(default_factory=dict)
+    """For each candidate that has held since this member gave up, whether it has been unfit
+    since, which counts as having given up too. Every release shows unfitness."""
 
     # What has happened.
 
@@ -186,10 +187,10 @@ class Succession:
 
     def hears_better_bidder(self) -> bool:
         """Whether a candidate that should bid before this one says that it wants the resource."""
-        known = self._known
         is_free = self._free_since < math.inf
         return is_free and any(
-            name in known.votes and known.is_fresh(name) for name in self._better_bidders()
+            name in self._known.votes and self._known.is_fresh(name)
+            for name in self._better_bidders()
         )
 
     def has_overtaken_give_back(self) -> bool:
@@ -242,10 +243,9 @@ class Succession:
 
     def _hears_better_candidate(self) -> bool:
         """Whether one of the better candidates answers, and has started the resource's plugin."""
-        known = self._known
         votes = self._known.votes
         return any(
-            name in votes and votes[name].role is Role.CANDIDATE and known.is_fresh(name)
+            name in votes and votes[name].role is Role.CANDIDATE and self._known.is_fresh(name)
             for name in self._better_bidders()
         )
 
@@ -257,7 +257,7 @@ class Succession:
         place, because nobody else can win.
         """
         known = self._known
-        view = self._known.view
+        view = known.view
         # The target of a move keeps its place however new it is.
         new = {
             name

@@ -10,25 +10,27 @@ holder that finds the announcement does not run that occurrence.
 A mistake here loses or repeats an occurrence.
 """
 
+from dataclasses import dataclass
+
 from msgspec.structs import replace
 
 from serfd.protocol.wire.ballots import Ballot, Vote
 
 
+@dataclass(eq=False, repr=False)
 class Watermark:
     """What one member knows of the watermark, and what its ballots say about it."""
 
-    def __init__(self) -> None:
-        self.mark = 0
-        """All work up to here is dealt with; 0 if nobody knows."""
-        self.since = 0
-        """Where a holder that knew no watermark began; `mark` says nothing about earlier work."""
-        self.limit = 0
-        """The highest watermark that can be right now; a higher one comes from a wrong clock."""
-        self.announced = 0
-        """The watermark of work that this member is about to begin, or has begun."""
-        self._rejected: tuple[int, int] | None = None
-        """A `mark` above the limit with its `since`, until this node's voter has been told."""
+    mark: int = 0
+    """All work up to here is dealt with; 0 if nobody knows."""
+    since: int = 0
+    """Where a holder that knew no watermark began; `mark` says nothing about earlier work."""
+    limit: int = 0
+    """The highest watermark that can be right now; a higher one comes from a wrong clock."""
+    announced: int = 0
+    """The watermark of work that this member is about to begin, or has begun."""
+    _rejected: tuple[int, int] | None = None
+    """A `mark` above the limit with its `since`, until this node's voter has been told."""
 
     def note_vote(self, vote: Vote) -> None:
         """Take over a voter's watermark if it is higher, and can be right."""

@@ -20,7 +20,6 @@ Words, besides those of `serfd.features.failover`:
     gained, lost  the operator's programs that start and stop a resource
     step          one pass of a group over its resources, which decides what should run now
     turn          the time for which a holder keeps trying to start, before it gives up
-    to rest       to be unfit for a while, after giving up
     test          one run of `check` and one *look* at the unit, with `systemctl show`
     run           of a unit: from a start to its end
     attempt       a start of a unit that has not come up

@@ -2,16 +2,16 @@
 
 `OwnedResource` judges a group as a whole.
 
-Say n1 holds, but its `gained` keeps failing. After `give_up_after`, n1 counts as unfit for `REST`,
+Say n1 holds, but its `gained` keeps failing. After `give_up_after`, n1 is unfit for `BACKOFF`,
 so n2, which is fit, takes over. Otherwise n1 would keep the lease, because it is alive and answers,
 and the resource would run nowhere.
 """
 
 import math
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from serfd.base.problems import NodeProblem, ProblemSlot
-from serfd.events import UNFIT, Member
+from serfd.events import UNFIT
 from serfd.features.failover.election.rules import HEALTH
 from serfd.features.failover.election.voter_index import AILING
 from serfd.features.failover.leases.lease_problems import subject_of
@@ -22,7 +22,7 @@ from serfd.system.net.timer import Timer
 
 GIVE_UP_AFTER = 60.0
 """Seconds for which a holder may fail if `give_up_after` is not set."""
-REST = 60.0
+BACKOFF = 60.0
 """Seconds for which a node stays unfit after it has given up, as `give_up_after` demands."""
 TURN_GROWTH = 4
 """How many times as long a node's next turn is, after systemd's retries have used up one."""
@@ -31,7 +31,7 @@ TURN_MAX = 3600.0
 
 
 class GivingUp:
-    """Carries out `give_up_after`: a holder that has failed for that long is unfit for `REST`."""
+    """Carries out `give_up_after`: a holder that fails for that long is unfit for `BACKOFF`."""
 
     def __init__(self, agent: PluginAgent, after: float, due: Callable[[], None]) -> None:
         """`after` is in seconds; 0: never. `due` is called when `note` should be called again."""
@@ -40,22 +40,22 @@ class GivingUp:
         self.turn = self._next_turn = after
         """The seconds of the present turn."""
         self._trying_since = math.inf
-        self._rests_until = -math.inf
+        self._backoff_until = -math.inf
         self._timer = Timer.in_plugin(agent, due)
         self.has_given_up = False
         """Whether this node has given up, and has not succeeded since."""
 
     @property
-    def is_resting(self) -> bool:
+    def is_backing_off(self) -> bool:
         """Whether this node is unfit because it has given up."""
-        return bool(self._agent.reactor.seconds() < self._rests_until)
+        return bool(self._agent.reactor.seconds() < self._backoff_until)
 
     def note(self, *, is_trying: bool, has_succeeded: bool, has_failed: bool) -> bool:
-        """Record how the holder's work on this node is going; return whether a rest begins now."""
+        """Record how the holder's work here is going; return whether a backoff begins now."""
         if not self.after:
             return False
         now = self._agent.reactor.seconds()
-        was_resting = self.is_resting
+        was_backing_off = self.is_backing_off
         # A longer turn applies from the next try on, never to the one under way.
         if not is_trying:
             self.turn = self._next_turn
@@ -65,14 +65,14 @@ class GivingUp:
         give_up_at = self._trying_since + self.turn if has_failed else math.inf
         if has_succeeded:
             self.has_given_up = False
-            self._rests_until = -math.inf
+            self._backoff_until = -math.inf
         elif now >= give_up_at:
             self.has_given_up = True
-            # Each further call while it fails prolongs the rest, as when nobody else takes over.
-            self._rests_until = now + REST
-        coming = (at for at in (give_up_at, self._rests_until) if at > now)
+            # Each further call while it fails prolongs the backoff, as when nobody takes over.
+            self._backoff_until = now + BACKOFF
+        coming = (at for at in (give_up_at, self._backoff_until) if at > now)
         self._timer.set_at(min(coming, default=math.inf))
-        return self.is_resting and not was_resting
+        return self.is_backing_off and not was_backing_off
 
     def lengthen_next_turn(self) -> None:
         """Make the next turn longer if the present one is used up; calls in one turn count once."""
@@ -105,7 +105,7 @@ class Fitness:
         self._agent = agent
         self._name = name
         self._changed = changed
-        self._giving_up = GivingUp(agent, give_up_after, changed)
+        self.giving_up = GivingUp(agent, give_up_after, changed)
         self._passes: dict[str, bool | None] = dict.fromkeys(requires)
         """For each requirement, whether it passes; None before its first result."""
         self._unknown: list[str] = []
@@ -125,17 +125,12 @@ class Fitness:
     @property
     def is_fit(self) -> bool | None:
         """Whether this node would serve the resource; None if nothing has put that in doubt."""
-        if self._makes_way or self._giving_up.is_resting:
+        if self._makes_way or self.giving_up.is_backing_off:
             return False
         if not (self._passes or self._has_old_tag):
             return None
         # A requirement without a result, None, makes this node unfit too.
         return all(self._passes.values())
-
-    @property
-    def has_given_up(self) -> bool:
-        """Whether this node has given up a start, and none has succeeded here since."""
-        return self._giving_up.has_given_up
 
     @property
     def has_failing_check(self) -> bool:
@@ -146,7 +141,7 @@ class Fitness:
         """Stop following the checks."""
         self._unfollow()
         self._unfollow = lambda: None
-        self._giving_up.close()
+        self.giving_up.close()
         self._critical_timer.cancel()
         self._problem.set(None)
 
@@ -158,20 +153,16 @@ class Fitness:
         `is_retried` says that it is systemd's retries that fail. They may need longer than any turn
         so far, as while a lock of the last holder expires, and each move would begin them anew.
         """
-        if self._giving_up.note(
+        if self.giving_up.note(
             is_trying=is_held and not has_started, has_succeeded=has_started, has_failed=has_failed
         ):
             self._agent.logger.warning(
                 "%s: not started after %g s; leaving it to another candidate, if there is one",
                 self._name,
-                self._giving_up.turn,
+                self.giving_up.turn,
             )
         if is_retried:
-            self._giving_up.lengthen_next_turn()
-
-    def reset_turns(self) -> None:
-        """Give up after `give_up_after` again, because the resource has worked on some member."""
-        self._giving_up.reset_turns()
+            self.giving_up.lengthen_next_turn()
 
     def note_health(
         self, view: View, *, is_held: bool, strangers: Collection[str], may_move: bool
@@ -227,13 +218,12 @@ class Fitness:
         """Return a healthy candidate that could take over, if this node is critical."""
         if not self._is_critical():
             return ""
-        able = self._possible_successors(view, strangers)
-        return next((member.name for member in able if member.tags.get(HEALTH) not in AILING), "")
-
-    def _possible_successors(self, view: View, strangers: Collection[str]) -> Iterator[Member]:
-        """Return the other candidates that could take over."""
-        able = (name for name in view.order if name not in view.unfit and name not in strangers)
-        return filter(None, (self._agent.member(name) for name in able if name != self._agent.name))
+        for member in filter(None, map(self._agent.member, view.order)):
+            name = member.name
+            is_able = name != self._agent.name and name not in view.unfit and name not in strangers
+            if is_able and member.tags.get(HEALTH) not in AILING:
+                return name
+        return ""
 
     def _follow_checks(self) -> None:
         unfollow = self._agent.registry.follow_checks(self._checks_changed)

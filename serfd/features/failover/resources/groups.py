@@ -15,7 +15,9 @@ Say the plugin `owner` has the resource "db", and the address 10.0.0.9/24 of `vi
 from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
-from serfd.base.text import nearest
+from msgspec import Struct
+
+from serfd.features.member_names import did_you_mean
 
 
 class _Named(Protocol):
@@ -34,24 +36,16 @@ class NoLeaderError(Exception):
     """What a resource follows cannot be found; the message says why."""
 
 
-class Groups(Generic[R]):
+class Groups(Struct, Generic[R], eq=False):
     """Finds resources by name, and lets them take their steps one at a time."""
 
-    def __init__(self) -> None:
-        self.resources: list[R] = []
-        """The resources whose plugins run."""
-        self.stopping: list[R] = []
-        """The resources that their plugins have closed, and that still run."""
-        self._queued_steps: dict[Callable[[], None], None] = {}
-        """The steps that wait for their turn, oldest first; an ordered set."""
-        self._is_stepping = False
-
-    def followed_by(self, resource: R) -> R:
-        """Return the resource that a follower names in `follows`.
-
-        Raises NoLeaderError unless the chain from there ends at a leader.
-        """
-        return self._chain_to_leader(resource)[1]
+    resources: list[R] = []
+    """The resources whose plugins run."""
+    stopping: list[R] = []
+    """The resources that their plugins have closed, and that still run."""
+    _queued_steps: dict[Callable[[], None], None] = {}
+    """The steps that wait for their turn, oldest first; an ordered set."""
+    _is_stepping: bool = False
 
     def step(self, step: Callable[[], None]) -> None:
         """Call `step` now, or after the steps that are running or queued.
@@ -63,19 +57,19 @@ class Groups(Generic[R]):
             return
         self._is_stepping = True
         try:
-            self._take_queued_steps()
+            while self._queued_steps:
+                oldest_step = next(iter(self._queued_steps))
+                # Removed before the call, so that the step can queue itself again.
+                del self._queued_steps[oldest_step]
+                oldest_step()
         finally:
             self._is_stepping = False
 
-    def _take_queued_steps(self) -> None:
-        while self._queued_steps:
-            oldest_step = next(iter(self._queued_steps))
-            # Removed before the call, so that the step can queue itself again.
-            del self._queued_steps[oldest_step]
-            oldest_step()
+    def followed_by(self, resource: R) -> R:
+        """Return the resource that a follower names in `follows`.
 
-    def _chain_to_leader(self, resource: R) -> list[R]:
-        """Return the resource, the one that it follows, and so on up to the leader."""
+        Raises NoLeaderError unless the chain from there ends at a leader.
+        """
         chain = [resource]
         while chain[-1].follows:
             followed = self._resolve_follows(chain[-1])
@@ -83,26 +77,20 @@ class Groups(Generic[R]):
                 circle = " follows ".join(link.name for link in (*chain, followed))
                 raise NoLeaderError(f"{circle}, which is a circle")
             chain.append(followed)
-        return chain
+        return chain[1]
 
     def _resolve_follows(self, follower: R) -> R:
         """Return the only resource that `follower.follows` names. Raises NoLeaderError."""
         wanted = follower.follows
         matches = [resource for resource in self.resources if wanted in _spellings(resource)]
         if not matches:
-            hint = self._hint_for_unknown_name(follower)
+            other_names = [resource.name for resource in self.resources if resource is not follower]
+            hint = did_you_mean(wanted, other_names) or ", or not in this process"
             raise NoLeaderError(f"this node has no resource {wanted!r}{hint}")
         if len(matches) > 1:
             choices = " or ".join(repr(f"{match.plugin}:{match.name}") for match in matches)
             raise NoLeaderError(f"{wanted!r} is ambiguous: write {choices}")
         return matches[0]
-
-    def _hint_for_unknown_name(self, follower: R) -> str:
-        """Return the end of the error's message: a similar name, or else another likely cause."""
-        other_names = [resource.name for resource in self.resources if resource is not follower]
-        if similar_name := nearest(follower.follows, other_names):
-            return f"; did you mean {similar_name!r}?"
-        return ", or not in this process"
 
 
 def _spellings(resource: _Named) -> list[str]:

@@ -18,7 +18,6 @@ from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
 
 from serfd.agent.arguments import checked, checks_arguments
 from serfd.base.problems import NodeProblem, ProblemSlot
@@ -32,7 +31,8 @@ from serfd.features.failover.resources.restarts import RestartWait
 from serfd.features.failover.resources.scores import Scores
 from serfd.features.failover.resources.settings import ResourceSettings, common_resource_settings
 from serfd.features.failover.resources.splits import Splits
-from serfd.features.failover.resources.supervision import ReportedUnit, Supervision, Unit
+from serfd.features.failover.resources.supervision import Supervision, Unit
+from serfd.features.waiters import Waiters
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.system.net.timer import Timer
 from serfd.system.subprocesses.command import Command
@@ -82,6 +82,7 @@ class OwnedResource:
         self.plugin = agent.plugin
         self.name = name
         self.follows = settings.follows
+        self._key = agent.plugin, name
         self._stop_time = stop_time + linger
         common = common_resource_settings(settings)
         if not settings.follows:
@@ -129,7 +130,7 @@ class OwnedResource:
         # Not a timer of the plugin, because those end before the hook `stop`, in which a resource
         # still waits for its followers.
         self._deadline = Timer(agent.reactor, self._update)
-        self._waiting: list[Deferred[None]] = []
+        self._told = Waiters[None]()
         self._splits: Splits | None = None
         self._scores: Scores | None = None
         if settings.rank:
@@ -207,29 +208,11 @@ class OwnedResource:
     async def settled(self) -> None:
         """Wait until this resource is neither starting, stopping, nor waiting for its followers."""
         if self._told_is_wanted and not self._may_run():
-            stopping = Deferred[None]()
-            self._waiting.append(stopping)
-            await stopping
+            await self._told.wait()
         for holder in self._holders:
             await holder.settled()
 
     # For the plugin `owner`.
-
-    def supervise(
-        self,
-        check: Command,
-        *,
-        take: Callable[[], Awaitable[object]],
-        failed_unit: Callable[[], Awaitable[str]],
-        has_started: Callable[[], bool | None] = lambda: True,
-    ) -> Callable[[], None]:
-        """Like `watch`, for a unit that two functions describe.
-
-        `failed_unit` returns the unit's name if it has failed, and else an empty string.
-        `has_started` returns False if systemd keeps failing to start the unit, and None while a
-        retry may still succeed.
-        """
-        return self.watch(check, take=take, unit=ReportedUnit(failed_unit, has_started))
 
     def watch(
         self, check: Command, *, take: Callable[[], Awaitable[object]], unit: Unit
@@ -251,7 +234,7 @@ class OwnedResource:
         )
         # While a unit fails to start, `Fitness` lets this node try for longer each time before it
         # gives the group up. That ends when the daemon reports that the resource works somewhere.
-        self._lease._when_recovered(lambda: self._leader()._fitness.reset_turns())
+        self._lease._when_recovered(lambda: self._leader()._fitness.giving_up.reset_turns())
         return self._supervision.holder_changed
 
     # What is known.
@@ -272,7 +255,7 @@ class OwnedResource:
         has replaced is still stopping: its `lost` would stop what this one has started.
         """
         is_comparing = self._scores is not None and self._scores.is_comparing
-        return is_comparing or (self.plugin, self.name) in map(_key, self._groups.stopping)
+        return is_comparing or any(old._key == self._key for old in self._groups.stopping)
 
     def _has_followed_started(self) -> bool:
         """Whether the resource that this one follows has started here, and is not about to stop."""
@@ -399,7 +382,8 @@ class OwnedResource:
         # and only then does `_use_lease` stop saying that the resource is about to start.
         self._tell_plugin()
         self._use_lease()
-        self._plan_deadline()
+        awaits_followers = self._told_is_wanted and not self._may_run()
+        self._deadline.set_at(self._followers_deadline() if awaits_followers else math.inf)
         if not (self.follows or self.owners.is_closed):
             self._judge_fitness()
             if self._is_address:
@@ -410,7 +394,7 @@ class OwnedResource:
         if self in self._groups.stopping and not self._is_running():
             self._groups.stopping.remove(self)
             for successor in self._groups.resources:
-                if _key(successor) == _key(self):
+                if successor._key == self._key:
                     successor._update()
 
     def _find_followed(self) -> None:
@@ -454,15 +438,14 @@ class OwnedResource:
         This also copies the terms of the leader's lease to that lease.
         """
         leader = self._leader()
-        lease = self._lease
         me = self._agent.name
         if leader.follows:
             # The chain ends at a follower, because a resource that `follows` names is missing. The
             # last voters stay, but nobody is a candidate, so the resource stops or never starts.
-            view = lease.view
+            view = self._lease.view
             candidate = ""
         else:
-            lease.adopt_terms(leader._lease, leader._settings.allowance + self._stop_time)
+            self._lease.adopt_terms(leader._lease, leader._settings.allowance + self._stop_time)
             holder = leader._lease.holder
             view = leader._lease.view
             may_hold = self._has_followed_started() and not self.owners.is_released
@@ -500,10 +483,7 @@ class OwnedResource:
             now = self._agent.reactor.seconds()
             self._splits = Splits(now, self._lease.view.voters, doubts_all=repeats is True)
             self._look_for_split(self._splits)
-        waiting, self._waiting = self._waiting, []
-        for waiter in waiting:
-            if not waiter.called:  # the hook that waited was cancelled
-                waiter.callback(None)
+        self._told.fire(None)
 
     def _use_lease(self) -> None:
         """Keep the lease in use while this resource is about to start, or a follower may run.
@@ -514,8 +494,9 @@ class OwnedResource:
         # This resource's own holders report to the lease themselves. So `is_running` below is only
         # about the followers, whose holders use other leases.
         is_about_to_start = self._lease.is_held and not self._told_is_wanted
-        followers = [holder for part in self._parts()[1:] for holder in part._holders]
-        is_following = any(part._told_is_wanted for part in self._parts()[1:]) or any(
+        parts = self._parts()[1:]
+        followers = [holder for part in parts for holder in part._holders]
+        is_following = any(part._told_is_wanted for part in parts) or any(
             holder.keeps_lease for holder in followers
         )
         self._lease.use(
@@ -530,10 +511,6 @@ class OwnedResource:
         # created a holder, nothing is known.
         has_acted = bool(self._holders) and all(holder.has_acted for holder in followers)
         self._lease.set_acted(self, has_acted=has_acted)
-
-    def _plan_deadline(self) -> None:
-        awaits_followers = self._told_is_wanted and not self._may_run()
-        self._deadline.set_at(self._followers_deadline() if awaits_followers else math.inf)
 
     def _judge_fitness(self) -> None:
         # For `give_up_after`, a group has started when all parts work, and has failed when any has.
@@ -558,7 +535,7 @@ class OwnedResource:
             strangers=lease.strangers,
             may_move=self._is_auto and self._is_address and not self._followers,
         )
-        if fitness.has_given_up:
+        if fitness.giving_up.has_given_up:
             self._mark("given up", is_set=True)
         elif has_started:
             self._mark("given up", is_set=False)
@@ -600,16 +577,11 @@ class OwnedResource:
         if splits is not self._splits:
             return
         agent = self._agent
-        settings = self._settings
         term = self._lease.terms.term
         now = agent.reactor.seconds()
         if splits.has_healed(now, self._lease.view, self._lease.heard, term) and self._holders:
             agent.logger.info("%s: another member may have had it; repeating gained", self.name)
             holder = self._holders[-1]
-            holder.repeat(partial(holder.run, settings.gained))
+            holder.repeat(partial(holder.run, self._settings.gained))
         # This looks several times between two renewals.
         agent.later(term / STEPS, self._look_for_split, splits)
-
-
-def _key(resource: OwnedResource) -> tuple[str, str]:
-    return resource.plugin, resource.name

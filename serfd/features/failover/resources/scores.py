@@ -13,12 +13,14 @@ writes that only n3 has received would be lost.
 
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import KW_ONLY, dataclass
 from decimal import Decimal
 from functools import partial
 from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
 
 from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.events import HEALTH_TAG, UNFIT, Status
@@ -75,36 +77,31 @@ class _Comparison(Struct):
     """Those still to get an offer, best one first; None while the scores are collected."""
 
 
+@dataclass(eq=False, repr=False)
 class Scores:
-    """Compares the candidates when this node wins the lease, and answers when another wins it."""
+    """Compares the candidates when this node wins the lease, and answers when another wins it.
 
-    def __init__(
-        self,
-        agent: PluginAgent,
-        name: str,
-        lease: Lease,
-        *,
-        program: Command,
-        timeout: float,
-        tags: Mapping[str, str],
-        decided: Callable[[], None],
-    ) -> None:
-        """`decided` is called when `is_comparing` ends because this node is to start."""
-        self._agent = agent
-        self._name = name
-        self._lease = lease
-        self._program = program
-        self._timeout = timeout
-        self._tags = tags
-        self._decided = decided
+    `decided` is called when `is_comparing` ends because this node is to start.
+    """
+
+    agent: PluginAgent
+    name: str
+    lease: Lease
+    _: KW_ONLY
+    program: Command
+    timeout: float
+    tags: Mapping[str, str]
+    decided: Callable[[], None]
+
+    def __post_init__(self) -> None:
         self._comparison: _Comparison | None = None
         self._was_held = False
-        self._timer = Timer.in_plugin(agent, self._go_on)
+        self._timer = Timer.in_plugin(self.agent, self._go_on)
         self._runs: dict[str, _Run] = {}
         """By the voter that has asked, the last one."""
-        self._ends_of_runs = Wakeup(agent.reactor)
-        self._topic = Topic(name, _Ask, Encoding[bytes](bytes, bytes))
-        self._end_answers = agent.answer(self._topic, self._reply)
+        self._ends_of_runs = Wakeup(self.agent.reactor)
+        self._topic = Topic(self.name, _Ask, Encoding[bytes](bytes, bytes))
+        self._end_answers = self.agent.answer(self._topic, self._reply)
 
     @property
     def is_comparing(self) -> bool:
@@ -116,7 +113,7 @@ class Scores:
 
         A reload is no exception if it has interrupted a comparison.
         """
-        lease = self._lease
+        lease = self.lease
         if self._was_held and lease.is_held:  # a confirmation, as before a repeated start
             return
         self._was_held = lease.is_held
@@ -124,8 +121,8 @@ class Scores:
         # In a reload, the replaced lease has kept the resource from all other members.
         is_kept = lease.view.is_reserved and not (lease.last_holder or was_comparing)
         if lease.is_held and not (lease.is_chosen or is_kept):
-            until = self._agent.reactor.seconds() + self._timeout
-            self._comparison = _Comparison(self._agent.random.getrandbits(48), until)
+            until = self.agent.reactor.seconds() + self.timeout
+            self._comparison = _Comparison(self.agent.random.getrandbits(48), until)
             self._timer.set(0.0)
 
     def close(self) -> None:
@@ -150,7 +147,7 @@ class Scores:
     def _go_on(self) -> None:
         """Advance the comparison: ask for scores, offer the lease to a better member, or decide."""
         comparison = self._comparison
-        now = self._agent.reactor.seconds()
+        now = self.agent.reactor.seconds()
         if comparison is None:
             return
         # An offer that reaches `until` was not taken, since losing the lease ends the comparison.
@@ -162,11 +159,11 @@ class Scores:
         elif comparison.offers_due and now >= comparison.until:
             late = comparison.offers_due.pop(0)
             comparison.until = now + OFFER
-            self._agent.logger.warning("%s: %s has not taken over", self._name, late)
+            self.agent.logger.warning("%s: %s has not taken over", self.name, late)
         # An operator may have moved the resource here meanwhile, whatever the scores say.
-        if comparison.offers_due == [] or self._lease.is_chosen:
+        if comparison.offers_due == [] or self.lease.is_chosen:
             self._end_comparison()
-            self._decided()
+            self.decided()
             return
         self._timer.set_at(comparison.until)
         self._timer.set_within(ASK_INTERVAL)
@@ -184,8 +181,8 @@ class Scores:
 
     def _candidates(self) -> list[str]:
         """Return the fit candidates, or all if none of those would take the resource."""
-        view = self._lease.view
-        heard = self._lease.heard
+        view = self.lease.view
+        heard = self.lease.heard
         fit = [name for name in view.order if name not in view.unfit]
         # One that has not been heard, such as this node, counts as willing.
         is_any_willing = any(
@@ -195,14 +192,14 @@ class Scores:
 
     def _non_voters(self) -> list[str]:
         """Return the fit candidates that do not vote, if an offer can make a voter of them."""
-        if self._lease.terms.quorum > 1:
+        if self.lease.terms.quorum > 1:
             return []
         return [
             member.name
-            for member in self._agent.members(status=Status.ALIVE, tags=self._tags)
-            if member.name not in self._lease.view.voters
+            for member in self.agent.members(status=Status.ALIVE, tags=self.tags)
+            if member.name not in self.lease.view.voters
             and member.tags.get(HEALTH_TAG) != "maint"
-            and UNFIT + self._name not in member.tags
+            and UNFIT + self.name not in member.tags
         ]
 
     def _unanswered(self, comparison: _Comparison) -> list[str]:
@@ -211,7 +208,7 @@ class Scores:
     def _has_all_scores(self, comparison: _Comparison) -> bool:
         # n1 has died, and its lease expires before membership knows, so it is still a candidate.
         # Its score is not waited for unless it still votes.
-        lease = self._lease
+        lease = self.lease
         gone = "" if lease.last_holder in lease.uptimes else lease.last_holder
         return all(name == gone for name in self._unanswered(comparison))
 
@@ -221,21 +218,21 @@ class Scores:
         shown = (
             f"{name} {'none' if score is None else score}" for name, score in sorted(found.items())
         )
-        text = f"{self._name}: scores: {', '.join(shown)}"
-        self._agent.logger.info("%s", text)
-        self._agent.record("owner", text)
+        text = f"{self.name}: scores: {', '.join(shown)}"
+        self.agent.logger.info("%s", text)
+        self.agent.record("owner", text)
         scores = {name: score for name, score in found.items() if score is not None}
         # If this node has no score, any score is better. With equal scores it keeps the resource.
-        own = scores.get(self._agent.name, Decimal("-Infinity"))
+        own = scores.get(self.agent.name, Decimal("-Infinity"))
         better = [name for name, score in scores.items() if score > own]
         return sorted(better, key=scores.__getitem__, reverse=True)
 
     def _ask(self, member: str, ask: _Ask, *, timeout: float) -> "Deferred[bytes | NoAnswer]":
-        return self._agent.ask(member, self._topic, ask, timeout=timeout, interval=ASK_INTERVAL)
+        return self.agent.ask(member, self._topic, ask, timeout=timeout, interval=ASK_INTERVAL)
 
     def _ask_for_score(self, comparison: _Comparison, member: str) -> None:
         # This `allowance` is the extra time for a slow link, not the lease's setting.
-        timeout = ANSWER_TIME + self._agent._agent.allowance((member,))
+        timeout = ANSWER_TIME + self.agent._agent.allowance((member,))
         asked = self._ask(member, _Ask(comparison.number), timeout=timeout)
         comparison.questions[member] = asked
         _ = asked.addCallback(partial(self._answered, comparison, member))
@@ -258,25 +255,25 @@ class Scores:
 
     def _is_starting_up(self, member: str) -> bool:
         """Whether a candidate's daemon votes already, but its plugin has yet to start."""
-        heard = self._lease.heard.get(member)
-        is_other = member not in (self._agent.name, self._lease.last_holder)
-        is_voter = member in self._lease.view.voters
+        heard = self.lease.heard.get(member)
+        is_other = member not in (self.agent.name, self.lease.last_holder)
+        is_voter = member in self.lease.view.voters
         return is_other and is_voter and (heard is None or heard.vote.role is Role.STRANGER)
 
     # Each candidate.
 
     async def _reply(self, winner: str, ask: _Ask) -> bytes | NoAnswer:
         """Answer the lease's winner with this node's score, or accept its offer of the lease."""
-        view = self._lease.view
+        view = self.lease.view
         run = self._runs.get(winner)
-        is_voter = self._agent.name in view.voters
+        is_voter = self.agent.name in view.voters
         candidates = view.order if is_voter else self._non_voters()
-        if self._agent.name not in candidates or winner not in view.voters:
+        if self.agent.name not in candidates or winner not in view.voters:
             return NoAnswer.ABSENT
         # This node, n1, has given up starting the resource, and n2 has given up after it. Now n3
         # has won the lease. If n1 answered with a higher score, it would get the resource back, and
         # n3 would never have its turn.
-        if self._lease.is_passed_on and winner != self._agent.name:
+        if self.lease.is_passed_on and winner != self.agent.name:
             return NoAnswer.ABSENT
         if run is None or run.comparison != ask.comparison:
             if ask.offered_for:  # an offer counts only in a comparison that this node has run for
@@ -286,14 +283,14 @@ class Scores:
                 if member == winner or member not in view.voters:
                     self._forget(member)
             run = self._runs[winner] = _Run(ask.comparison)
-            run.task = self._agent.as_task(self._run(run))
-        elif ask.offered_for and (self._lease.holder == winner or not is_voter):
+            run.task = self.agent.as_task(self._run(run))
+        elif ask.offered_for and (self.lease.holder == winner or not is_voter):
             # Accept the offer, by asking the winner for the lease as the target of a move does.
             # Only voters know the holder.
-            self._lease.choose(ask.offered_for)
+            self.lease.choose(ask.offered_for)
             return NoAnswer.SILENT
         # If the program takes longer, the answer is `SILENT`, and the winner asks again.
-        patience = min(ANSWER_TIME, self._agent.hook_timeout / 2)
+        patience = min(ANSWER_TIME, self.agent.hook_timeout / 2)
         await self._ends_of_runs.until(lambda: run.answer is not NoAnswer.SILENT, patience)
         return run.answer
 
@@ -303,14 +300,14 @@ class Scores:
 
     async def _run(self, run: _Run) -> None:
         try:
-            output = await command_output(self._agent, self._name, self._program, self._timeout)
+            output = await command_output(self.agent, self.name, self.program, self.timeout)
             score = output.strip()
             if not _is_score(score):
                 shown = score[:SCORE_MAX].decode(errors="replace")
                 raise HolderError(f"it has printed {shown!r}, expected a number")
         except HolderError as error:
-            self._agent.logger.error("%s: rank has failed: %s", self._name, error)
-            self._agent.failed(f"{self._name}: rank has failed: {error}")
+            self.agent.logger.error("%s: rank has failed: %s", self.name, error)
+            self.agent.failed(f"{self.name}: rank has failed: {error}")
             run.answer = NoAnswer.ABSENT
         else:
             run.answer = score
@@ -318,7 +315,7 @@ class Scores:
 
 
 def _cancel(work: "Deferred[Any]") -> None:
-    work.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    work.addErrback(Failure.trap, CancelledError).cancel()
 
 
 def _is_score(text: bytes) -> bool:

@@ -4,10 +4,12 @@ While this node holds the resource, it is tested at intervals. `OwnedResource.wa
 """
 
 from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Protocol, TypeAlias
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
 
 from serfd.base.limits import Backoff
 from serfd.base.problems import NodeProblem
@@ -55,77 +57,41 @@ class Unit(Protocol):
         """Update `state`. If the unit needs another start, return the function that makes it."""
 
 
-class ReportedUnit:
-    """The `Unit` that the two functions of `OwnedResource.supervise` describe."""
-
-    def __init__(
-        self, failed_unit: Callable[[], Awaitable[str]], has_started: Callable[[], bool | None]
-    ) -> None:
-        self._failed_unit = failed_unit
-        self._has_started = has_started
-        self.name = ""
-
-    @property
-    def state(self) -> UnitState:
-        """The `UnitState` that corresponds to the results of the two functions."""
-        if (has_started := self._has_started()) is None:
-            return UnitState.LONG_ATTEMPT if self.name else UnitState.RETRYING
-        if has_started:
-            return UnitState.FAILED if self.name else UnitState.UP
-        return UnitState.CANNOT_START
-
-    async def look(self) -> None:
-        """Ask whether the unit has failed."""
-        self.name = await self._failed_unit()
-
-
+@dataclass(eq=False, repr=False)
 class Supervision:
     """Tests a resource while this node holds it.
 
     The tests run beside the `Holder`, so one that hangs never delays a release.
+
+    Call `holder_changed` whenever `holder.is_held` has changed.
     """
 
-    def __init__(
-        self,
-        agent: PluginAgent,
-        name: str,
-        holder: Holder,
-        *,
-        check: Command,
-        timeout: float,
-        unit: Unit,
-        take: Step,
-        when_granted: Callable[[Step], Awaitable[object]],
-        changed: Callable[[], None],
-    ) -> None:
-        """Call `holder_changed` whenever `holder.is_held` has changed.
+    agent: PluginAgent
+    name: str
+    """The resource's name."""
+    holder: Holder
+    """Its only holder."""
+    _: KW_ONLY
+    check: Command
+    """A program that succeeds while the resource works; may be empty."""
+    timeout: float
+    """The seconds that `check` may take."""
+    unit: Unit
+    """The resource's unit."""
+    take: Step
+    """Starts the whole resource again."""
+    when_granted: Callable[[Step], Awaitable[object]]
+    """Calls a function that starts something, once the lease allows that."""
+    changed: Callable[[], None]
+    """Is called when a test may have changed `is_working` or `condition`."""
 
-        Args:
-            agent: the plugin's agent.
-            name: the resource's name.
-            holder: its only holder.
-            check: a program that succeeds while the resource works; may be empty.
-            timeout: the seconds that `check` may take.
-            unit: the resource's unit.
-            take: starts the whole resource again.
-            when_granted: calls a function that starts something, once the lease allows that.
-            changed: is called when a test may have changed `is_working` or `condition`.
-        """
-        self._agent = agent
-        self._name = name
-        self._holder = holder
-        self._check = check
-        self._timeout = timeout
-        self._unit = unit
-        self._take = take
-        self._when_granted = when_granted
-        self._changed = changed
+    def __post_init__(self) -> None:
         # A plugin that has nothing to test may never call `holder_changed`.
-        self.condition: str = UNTESTED if check or unit.name else WORKS
+        self.condition: str = UNTESTED if self.check or self.unit.name else WORKS
         """What the last test has found since this node took the resource."""
         self.fault: NodeProblem | None = None
         """Why `condition` is `fails`."""
-        self._passes: bool | None = None if check else True
+        self._passes: bool | None = None if self.check else True
         """Whether `check` passes; None after a start, until it passes or has failed enough."""
         self._failed_checks = 0
         """How many times in a row `check` has failed."""
@@ -136,7 +102,7 @@ class Supervision:
         self._is_test_fresh = False
         """Whether `changed` is being called with the result of a test."""
         self._testing: Deferred[tuple[str, Step | None]] | None = None
-        self._timer = Timer.in_plugin(agent, self._begin_round)
+        self._timer = Timer.in_plugin(self.agent, self._begin_round)
 
     def is_working(self, *, counts_check: bool) -> bool | None:
         """Whether `check` passes, or else whether the unit has started; None if unknown.
@@ -146,15 +112,15 @@ class Supervision:
         A unit is known to fail only at the moment of a test. Its next attempt may succeed, and a
         holder that gave up between two tests would stop a unit that has just come up.
         """
-        if self._check and (counts_check or self._passes):
+        if self.check and (counts_check or self._passes):
             return self._passes
-        if self._unit.state in _FAILED_STARTS:
+        if self.unit.state in _FAILED_STARTS:
             return False if self._is_test_fresh else None
-        return None if self._unit.state.is_retried else True
+        return None if self.unit.state.is_retried else True
 
     def has_fruitless_retries(self, *, counts_check: bool) -> bool:
         """Whether `is_working` is false, and warned of, because the unit keeps failing."""
-        if self._check and counts_check:
+        if self.check and counts_check:
             return False
         return self.is_working(counts_check=False) is False and self.fault is not None
 
@@ -166,19 +132,17 @@ class Supervision:
         self._failed_checks = self._fruitless_restarts = 0
         self.condition = UNTESTED
         self.fault = None
-        self._passes = None if self._check else True
-        if self._holder.is_held:
+        self._passes = None if self.check else True
+        if self.holder.is_held:
             self._timer.set(INTERVAL)
 
     def _begin_round(self) -> None:
         # Not in the timer's call, which would be cut off at `hook_timeout`.
-        _ = self._agent.as_task(self._round()).addErrback(
-            lambda failure: failure.trap(CancelledError)
-        )
+        _ = self.agent.as_task(self._round()).addErrback(Failure.trap, CancelledError)
 
     async def _round(self) -> None:
         """Test the resource once, start it again if that is due, and schedule the next test."""
-        self._testing = self._agent.as_task(self._test())
+        self._testing = self.agent.as_task(self._test())
         try:
             error, start_unit = await self._testing
         finally:
@@ -190,30 +154,30 @@ class Supervision:
             self._passes = not error
         # Only during this call can `is_working` say that a unit cannot start.
         self._is_test_fresh = True
-        self._changed()
+        self.changed()
         self._is_test_fresh = False
         # A `check` that keeps failing restarts the whole resource. With a `check`, the unit's state
         # restarts nothing. Without one, a unit whose start has failed is left to systemd's retries,
         # until `look` returns `start_unit` because systemd has given up.
         pause = INTERVAL
         if self._failed_checks >= FAILURES:
-            pause = min(pause, await self._restart_if_due(self._take))
-        elif self._check or not self._unit.state.is_retried:
+            pause = min(pause, await self._restart_if_due(self.take))
+        elif self.check or not self.unit.state.is_retried:
             self._fruitless_restarts = 0
         elif start_unit is not None:
             pause = min(pause, await self._restart_if_due(start_unit))
-        if self._holder.is_held:
+        if self.holder.is_held:
             self._timer.set(pause)
 
     async def _restart_if_due(self, start: Step) -> float:
         """Have the holder call `start`, unless a pause lasts; return the pause's seconds left."""
-        now = self._agent.reactor.seconds
+        now = self.agent.reactor.seconds
         # The first restart is at once, and later ones wait for the growing pause. `_round` tests
         # again when that ends, so that a resource which has recovered is not restarted.
         if not self._fruitless_restarts or now() >= self._pause_ends_at:
-            if not self._holder.error:  # else the holder is repeating a start that has failed
-                self._holder.repeat(partial(self._when_granted, start))
-                await self._holder.settled()
+            if not self.holder.error:  # else the holder is repeating a start that has failed
+                self.holder.repeat(partial(self.when_granted, start))
+                await self.holder.settled()
             self._fruitless_restarts += 1
             self._pause_ends_at = now() + _PAUSES.pause(self._fruitless_restarts)
         left: float = self._pause_ends_at - now()
@@ -223,19 +187,19 @@ class Supervision:
         """Return why `check` has failed, which may be empty, and what `Unit.look` returns."""
         error = ""
         try:
-            await run_command(self._agent, self._name, self._check, self._timeout)
+            await run_command(self.agent, self.name, self.check, self.timeout)
         except HolderError as why:
             error = str(why)
-        return error, await self._unit.look()
+        return error, await self.unit.look()
 
     def _judge(self, error: str) -> None:
         """Set `fault` and `condition` after a test in which `check` has failed with `error`."""
         before, self.fault = self.fault, self._fault(error)
         if self.fault is not None and self.fault != before:
-            self._agent.logger.warning("%s", self.fault.cause)
+            self.agent.logger.warning("%s", self.fault.cause)
         # Between a fault and success, as after one failed `check`, the condition is `UNTESTED`.
         # That raises no warning, but does not end an earlier one either, as `WORKS` would.
-        works = not error if self._check else self._unit.state is UnitState.UP
+        works = not error if self.check else self.unit.state is UnitState.UP
         if self.fault is not None:
             self.condition = FAILS
         elif works:
@@ -245,9 +209,9 @@ class Supervision:
 
     def _fault(self, error: str) -> NodeProblem | None:
         """Return the problem of a `check` that keeps failing, or of a failing unit; else None."""
-        subject = subject_of(self._agent, self._name)
-        unit = self._unit.name
-        state = self._unit.state
+        subject = subject_of(self.agent, self.name)
+        unit = self.unit.name
+        state = self.unit.state
         if self._failed_checks >= FAILURES:
             remedy = "remove the cause, which the log shows; serfd keeps starting it"
             return NodeProblem(

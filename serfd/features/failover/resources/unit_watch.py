@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 
@@ -45,6 +46,7 @@ class UnitState(Enum):
         return self in (UnitState.RETRYING, UnitState.CANNOT_START, UnitState.LONG_ATTEMPT)
 
 
+@dataclass(eq=False, repr=False)
 class UnitWatch:
     """Follows a unit from its start until this node releases it. Times are in seconds."""
 
@@ -55,22 +57,21 @@ class UnitWatch:
     )
     """The properties that `systemctl show` must print for `shown`."""
 
-    def __init__(self) -> None:
-        self.state = UnitState.UP
-        self.needs_start = False
-        """Whether serfd's start has failed, and systemd's retries have hit the start limit."""
-        self._has_start_failed = False
-        """Whether the last `systemctl start` has reported a failed attempt, and not timed out."""
-        self._is_start_pending = False
-        """Whether the unit has not come up since a start that failed or timed out."""
-        self._ended_runs = 0
-        """How many runs or attempts had ended at the last look, as far as systemd counts them."""
-        self._was_attempting = False
-        """Whether an attempt to start the unit was under way at the last look."""
-        self._ended_runs_at_crash = -1
-        """Identifies the start that follows the last crash."""
-        self._failing_since = math.inf
-        self._last_failing_at = -math.inf
+    state: UnitState = UnitState.UP
+    needs_start: bool = False
+    """Whether serfd's start has failed, and systemd's retries have hit the start limit."""
+    _has_start_failed: bool = False
+    """Whether the last `systemctl start` has reported a failed attempt, and not timed out."""
+    _is_start_pending: bool = False
+    """Whether the unit has not come up since a start that failed or timed out."""
+    _ended_runs: int = 0
+    """How many runs or attempts had ended at the last look, as far as systemd counts them."""
+    _was_attempting: bool = False
+    """Whether an attempt to start the unit was under way at the last look."""
+    _ended_runs_at_crash: int = -1
+    """Identifies the start that follows the last crash."""
+    _failing_since: float = math.inf
+    _last_failing_at: float = -math.inf
 
     def start_succeeded(self) -> None:
         """Record that `systemctl start` has succeeded, which it also does between two crashes."""

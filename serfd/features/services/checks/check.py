@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
@@ -22,6 +23,7 @@ from serfd.features.services.checks.plan import (
     request_of,
 )
 from serfd.features.services.checks.verdict import Finding, Health, one_line
+from serfd.features.waiters import Waiters
 from serfd.protocol.serf.patterns import matcher
 from serfd.system.http.exchange import tls_context
 from serfd.system.http.fetch import Request, fetch
@@ -74,22 +76,24 @@ class CheckOwner(Protocol):
     ) -> Deferred[ProcessResult]: ...
 
 
+@dataclass(eq=False, repr=False)
 class Check:
-    """A check that can run again and again."""
+    """A check that can run again and again.
 
-    def __init__(
-        self, agent: CheckOwner, settings: CheckSettings, timeout: float, contexts: TlsContexts
-    ) -> None:
-        """`timeout` is in seconds; `contexts` is a cache that checks share."""
-        self._agent = agent
-        self._settings = settings
-        self._timeout = timeout
-        self._contexts = contexts
-        self._passing_statuses = parse_statuses(settings.statuses)
-        self._warning_statuses = parse_statuses(settings.warning_statuses)
+    `timeout` is in seconds; `contexts` is a cache that checks share.
+    """
+
+    _agent: CheckOwner
+    _settings: CheckSettings
+    _timeout: float
+    _contexts: TlsContexts
+
+    def __post_init__(self) -> None:
+        self._passing_statuses = parse_statuses(self._settings.statuses)
+        self._warning_statuses = parse_statuses(self._settings.warning_statuses)
         self._is_expected_body: Callable[[str], bool] | None = None
-        if settings.expect:
-            self._is_expected_body = matcher(settings.expect, whole=False)
+        if self._settings.expect:
+            self._is_expected_body = matcher(self._settings.expect, whole=False)
 
     def run(self) -> Deferred[Finding]:
         """Run the check once; whatever goes wrong is a finding, after `timeout` at the latest."""
@@ -122,7 +126,6 @@ class Check:
         still judge them.
         """
         settings = self._settings
-        reactor = self._agent.reactor
         if settings.http:
             return await self._http(bodiless_responses)
         if settings.tcp:
@@ -131,7 +134,9 @@ class Check:
             return await self._grpc()
         if settings.dns:
             server = parse_address("server", settings.server)
-            return await dns.ask(reactor, server, settings.dns, self._agent.random.getrandbits(16))
+            return await dns.ask(
+                self._agent.reactor, server, settings.dns, self._agent.random.getrandbits(16)
+            )
         if settings.systemd:
             result = await self._command(("systemctl", "is-active", "--", settings.systemd))
             return Finding(Health.CRITICAL if result.status else Health.PASSING, output_of(result))
@@ -142,13 +147,12 @@ class Check:
         return request_of(self._settings)
 
     async def _http(self, bodiless_responses: list[Response]) -> Finding:
-        settings = self._settings
         response = await fetch(
             self._agent.reactor,
             self._request,
             tls=self._tls,
-            follow_redirects=settings.follow_redirects,
-            without_body=None if settings.complete_body else bodiless_responses.append,
+            follow_redirects=self._settings.follow_redirects,
+            without_body=None if self._settings.complete_body else bodiless_responses.append,
             # Until then, the unneeded rest of a body is read, so the server logs no broken pipe.
             discard_until=self._agent.reactor.seconds() + self._timeout,
         )
@@ -223,21 +227,20 @@ def _tls_context(ca_file: str, *, verify: bool, is_grpc: bool) -> "SSLContext":
     return context
 
 
+@dataclass(eq=False, repr=False)
 class _SharedContext:
     """A TLS context that is loaded once, also if many checks ask for it at the same time."""
 
-    def __init__(self, load: "Callable[[], Deferred[SSLContext]]") -> None:
-        self._load = load
-        self._context: SSLContext | None = None
-        self._is_loading = False
-        self._waiting: list[Deferred[SSLContext]] = []
+    _load: "Callable[[], Deferred[SSLContext]]"
+    _context: "SSLContext | None" = None
+    _is_loading: bool = False
+    _waiting: "Waiters[SSLContext]" = field(default_factory=Waiters)
 
     def get(self) -> "Deferred[SSLContext]":
         """Return the context. Cancelling ends only this wait; a load that failed is repeated."""
         if self._context is not None:
             return succeed(self._context)
-        result: Deferred[SSLContext] = Deferred(self._waiting.remove)
-        self._waiting.append(result)
+        result = self._waiting.wait()
         if not self._is_loading:
             self._is_loading = True
             _ = self._load().addBoth(self._loaded)
@@ -247,8 +250,7 @@ class _SharedContext:
         self._is_loading = False
         if not isinstance(outcome, Failure):
             self._context = outcome
-        while self._waiting:
-            self._waiting.pop(0).callback(outcome)
+        self._waiting.fire(outcome)
 
 
 def judge_command(result: ProcessResult) -> Finding:

@@ -1,7 +1,6 @@
 """DNS checks: one question to one server over UDP."""
 
 import struct
-from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -44,12 +43,10 @@ class DnsQuestion(DatagramProtocol):
     noisy = False
     transport: Any
 
-    def __init__(
-        self, server: tuple[str, int], question: bytes, judge: Callable[[bytes], Finding | None]
-    ) -> None:
+    def __init__(self, server: tuple[str, int], name: str, number: int) -> None:
         self._server = server
-        self._question = question
-        self._judge = judge
+        self._question = encode_question(name, number)
+        self._number = number
         self.result: Deferred[Finding] = Deferred()
 
     def startProtocol(self) -> None:
@@ -59,7 +56,7 @@ class DnsQuestion(DatagramProtocol):
 
     def datagramReceived(self, datagram: bytes, addr: object) -> None:
         """Finish if the datagram answers the question; ignore any other."""
-        finding = self._judge(datagram)
+        finding = judge(datagram, self._number)
         if finding is not None:
             self._finish(finding)
 
@@ -74,7 +71,7 @@ class DnsQuestion(DatagramProtocol):
 
 async def ask(reactor: Any, server: tuple[str, int], name: str, number: int) -> Finding:
     """Ask a server, an IP address and port, for a name; `number` identifies the question."""
-    question = DnsQuestion(server, encode_question(name, number), lambda data: judge(data, number))
+    question = DnsQuestion(server, name, number)
     port = reactor.listenUDP(0, question, interface="::" if ":" in server[0] else "")
     try:
         return await question.result

@@ -6,6 +6,7 @@ library for Protocol Buffers. Only a node with such a check imports this module.
 
 import struct
 from collections.abc import Iterator
+from itertools import chain, islice
 from urllib.parse import unquote
 
 from h2 import events
@@ -23,10 +24,10 @@ _STREAM = 1
 _PREFIX = struct.Struct("!?I")
 """Before each message: whether it is compressed, and its length."""
 _NUMBER = 0
-_EIGHT_BYTES = 1
 _BYTES = 2
-_FOUR_BYTES = 5
-"""The types of fields in Protocol Buffers."""
+"""Types of fields in Protocol Buffers."""
+_FIXED_SIZES = {1: 8, 5: 4}
+"""The other types, each with its bytes."""
 _STATUSES = {0: "UNKNOWN", 1: "SERVING", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}
 _CAUSES = {
     "5": "the server does not know this service",
@@ -143,35 +144,22 @@ def _status_in(body: bytes) -> int:
     status = 0
     unread = iter(body[_PREFIX.size :])
     for first in unread:
-        field, kind = divmod(_read_varint(first, unread), 8)
+        field, kind = divmod(_read_varint(chain([first], unread)), 8)
         if kind == _NUMBER:
-            number = _read_varint(_next_byte(unread), unread)
+            number = _read_varint(unread)
             status = number if field == 1 else status
             continue
-        if kind == _BYTES:
-            size = _read_varint(_next_byte(unread), unread)
-        elif kind in (_EIGHT_BYTES, _FOUR_BYTES):
-            size = 8 if kind == _EIGHT_BYTES else 4
-        else:
+        size = _read_varint(unread) if kind == _BYTES else _FIXED_SIZES.get(kind)
+        if size is None or size > length or len(bytes(islice(unread, size))) < size:
             raise ValueError
-        for _ in range(size):
-            _next_byte(unread)
     return status
 
 
-def _read_varint(byte: int, unread: Iterator[int]) -> int:
-    """Return the number that begins with `byte`; it has at most ten of them."""
+def _read_varint(unread: Iterator[int]) -> int:
+    """Return the next number, which has at most ten bytes."""
     number = 0
-    for shift in range(0, 70, 7):
+    for shift, byte in zip(range(0, 70, 7), unread, strict=False):
         number |= (byte & 127) << shift
         if byte < 128:
             return number
-        byte = _next_byte(unread)
     raise ValueError
-
-
-def _next_byte(unread: Iterator[int]) -> int:
-    byte = next(unread, None)
-    if byte is None:
-        raise ValueError
-    return byte

@@ -6,6 +6,7 @@ caller sets the status by `decide`.
 """
 
 import json
+import logging
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from pathlib import Path
@@ -60,7 +61,7 @@ class Rounds:
         self.is_in_maintenance: Callable[[str], bool] = lambda _: False
         """Whether a check's subject is withdrawn, so that its failures are no flapping."""
         self.is_outage: Callable[[str], bool] = lambda _: False
-        """Whether it is an outage if a check is critical; see `review_outages`."""
+        """Whether it is an outage if a check is critical; see `review_problems`."""
         self.lists_warning: Callable[[str], bool] = lambda _: True
         """Whether it is a problem if a check warns; see `review_problems`."""
         self.initial_status: Callable[[str], Health] = lambda _: Health.CRITICAL
@@ -93,21 +94,18 @@ class Rounds:
 
     def recheck(self, name: str) -> None:
         """Run a check now, in place of a run that has begun. A report that is valid stays so."""
-        check = self._checks.get(name)
-        if check is None:
+        if name not in self._checks:
             self.unproven.discard(name)
             return
         self.unproven.add(name)
         self._halt(name)
-        now = self._agent.reactor.seconds()
-        self._plan_run(name, self._pace.first(now) - now, check)
+        self._run_soon(name)
 
     def hurry(self, name: str) -> None:
         """Run a check now, unless it is running or about to."""
         if name in self._checks and name not in self._running and name not in self.unproven:
             self._timer_cancellers.pop(name)()
-            now = self._agent.reactor.seconds()
-            self._plan_run(name, self._pace.first(now) - now, self._checks[name])
+            self._run_soon(name)
 
     def fault(self, name: str) -> str:
         """Return why a check cannot be relied on to pass; empty if nothing speaks against it."""
@@ -124,7 +122,7 @@ class Rounds:
 
     def review_outages(self) -> None:
         """Update the problems of the critical checks, because `is_outage` may answer otherwise."""
-        self.review_problems([str(name) for name in self._problems.current])
+        self.review_problems(map(str, self._problems.current))
 
     def review_problems(self, names: Iterable[str]) -> None:
         """Update the problems of these checks, because their settings may have changed."""
@@ -172,9 +170,7 @@ class Rounds:
         finding = Finding(health, one_line(note))
         self._reports.add(name, finding, is_news=health is not self.verdicts[name].health)
         self._halt(name)
-        self._timer_cancellers[name] = self._agent.later(
-            self._report_valid_for(name), self._report_missed, name
-        )
+        self._set_timer(name, self._report_valid_for(name), self._report_missed)
         self._record(name, finding)
 
     def decide(self, name: str, finding: Finding) -> None:
@@ -186,22 +182,21 @@ class Rounds:
         """Plan a check's first run or, with a `ttl`, wait for a report or resume a stored one."""
         if plan.check.ttl == inf:
             return
-        now = self._agent.reactor.seconds()
         if plan.check.ttl is None:
-            check = Check(self._agent, plan.check, plan.timeout, self._tls_contexts)
-            self._checks[name] = check
+            self._checks[name] = Check(self._agent, plan.check, plan.timeout, self._tls_contexts)
             self._early_failures[name] = 0
-            self._plan_run(name, self._pace.first(now) - now, check)
+            self._run_soon(name)
             return
         seconds_left = self._report_valid_for(name)
         report = self._reports.latest(name)
         if report is not None:
-            seconds_left -= now - report.received_at
+            seconds_left -= self._agent.reactor.seconds() - report.received_at
         if self.verdicts[name].health is None:
             self._resume(name, report, has_expired=seconds_left <= 0)
-        self._timer_cancellers[name] = self._agent.later(
-            max(0.0, seconds_left), self._report_missed, name
-        )
+        self._set_timer(name, max(0.0, seconds_left), self._report_missed)
+
+    def _set_timer(self, name: str, delay: float, function: Callable[[str], None]) -> None:
+        self._timer_cancellers[name] = self._agent.later(delay, function, name)
 
     def _halt(self, name: str) -> None:
         self._early_failures.pop(name, None)
@@ -232,10 +227,9 @@ class Rounds:
 
     def _log_status(self, name: str) -> None:
         finding = self.verdicts[name].confirmed
-        logger = self._agent.logger
-        log = logger.info if finding.health is Health.PASSING else logger.warning
+        level = logging.INFO if finding.health is Health.PASSING else logging.WARNING
         text = _described(name, finding)
-        log("%s", text)
+        self._agent.logger.log(level, "%s", text)
         self._agent.record("check", text)
 
     def _list_problem(self, name: str) -> None:
@@ -243,9 +237,10 @@ class Rounds:
         problem = None
         if finding.health is Health.CRITICAL:
             cause = _described(name, finding)
-            is_outage = self.is_outage(name)
             remedy = "its service or member is unhealthy until you fix the fault that it reports"
-            problem = NodeProblem("check", cause, remedy, subject=name, is_outage=is_outage)
+            problem = NodeProblem(
+                "check", cause, remedy, subject=name, is_outage=self.is_outage(name)
+            )
         elif finding.health is Health.WARNING and self.lists_warning(name):
             cause = f"check {name!r} warns: {finding.note or 'no output'}"
             remedy = "fix the fault that the check reports, before it becomes critical"
@@ -282,17 +277,18 @@ class Rounds:
 
     # Checks that serfd runs.
 
-    def _plan_run(self, name: str, delay: float, check: Check) -> None:
-        self._timer_cancellers[name] = self._agent.later(delay, self._start, name, check)
+    def _run_soon(self, name: str) -> None:
+        now = self._agent.reactor.seconds()
+        self._set_timer(name, self._pace.first(now) - now, self._start)
 
-    def _start(self, name: str, check: Check) -> None:
+    def _start(self, name: str) -> None:
         """Begin a run. It is not returned to the timer, which would delay the daemon's end."""
         del self._timer_cancellers[name]
         started = self._agent.reactor.seconds()
-        running = self._running[name] = check.run()
-        _ = running.addBoth(self._ended, name, check, started)
+        running = self._running[name] = self._checks[name].run()
+        _ = running.addBoth(self._ended, name, started)
 
-    def _ended(self, finding: Finding | Failure, name: str, check: Check, started: float) -> None:
+    def _ended(self, finding: Finding | Failure, name: str, started: float) -> None:
         agent = self._agent
         if isinstance(finding, Failure):
             if finding.check(CancelledError):
@@ -308,7 +304,7 @@ class Rounds:
         if failures is not None and finding.health is Health.CRITICAL:
             self._early_failures[name] = failures + 1
             interval = min(interval, EARLY_RETRY.pause(failures + 1))
-        self._plan_run(name, self._pace.next(now, started, interval) - now, check)
+        self._set_timer(name, self._pace.next(now, started, interval) - now, self._start)
         agent.metrics.count("checks")
         agent.metrics.count("failed", 0 if finding.health is Health.PASSING else 1)
         agent.metrics.sample("seconds", now - started)

@@ -1,5 +1,6 @@
 """`DrainContext`: the node as its drains use it."""
 
+from dataclasses import dataclass
 from typing import Protocol
 
 from twisted.internet.defer import Deferred
@@ -31,24 +32,22 @@ class AgentParts(Carrier, Protocol):
     def record(self, kind: str, text: str, member: str = "") -> None: ...
 
 
+@dataclass(eq=False, repr=False)
 class DrainContext:
     """What all waits of a node share."""
 
-    def __init__(self, node: RunningNode, registry: Registry, parts: AgentParts) -> None:
-        self.node = node
-        self.registry = registry
-        self.parts = parts
+    node: RunningNode
+    registry: Registry
+    parts: AgentParts
+
+    def __post_init__(self) -> None:
         self.catalog = Catalog()
         """A catalog without this node's rules for tags, so that all members count alike."""
         self.claims: dict[int, Scope] = {}
         """What each wait, by its number, is about to withdraw. No other drain may count on that."""
 
     def ask(
-        self,
-        member: str,
-        message: wire.Message,
-        *,
-        interval: float = asking.INTERVAL,
+        self, member: str, message: wire.Message, *, interval: float
     ) -> Deferred[wire.Message | NoAnswer | None]:
         """Ask a member, and send it this node's tags, so that nobody waits for gossip."""
         return asking.request(
@@ -80,9 +79,7 @@ class DrainContext:
 
         An instance that the node's tags imply belongs only to the scope of the whole node.
         """
-        me = self.node.member(self.node.name)
-        assert me is not None
-        found = self.catalog.instances([me], service)
+        found = self.catalog.instances([self.node.me], service)
         if scope == WHOLE_NODE:
             return found
         ids = self.registry.instances_in(scope)

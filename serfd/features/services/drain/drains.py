@@ -13,7 +13,7 @@ from serfd.features.services.drain.context import DrainContext
 from serfd.features.services.drain.drain_state import DrainState, ShowProgress
 from serfd.features.services.drain.target import DrainTarget
 from serfd.features.services.drain.wait import DrainWait
-from serfd.features.services.withdrawals import Withdrawal
+from serfd.features.services.withdrawals import Withdrawal, requested
 from serfd.protocol.wire import drain_messages as wire
 from serfd.protocol.wire.drain_messages import Apply, Count, Counted, Progress
 
@@ -52,9 +52,10 @@ class Drains:
         if keep < 0:
             raise ValueError(f"keep is {keep}, expected a number of instances")
         target = DrainTarget(self._context, instance)
-        asked = target.new_withdrawal(
-            reason, by=by, until_restart=until_restart, until_gone=until_gone
+        asked = target.own_withdrawal or requested(
+            target.scope, reason, until_restart=until_restart, until_gone=until_gone, by=by
         )
+        self._context.registry.check_withdrawal(asked)
         wait = self._new_wait(target, timeout, delay, progress)
         return self._run(wait, wait.drain(asked, 0 if force else keep, force=force))
 
@@ -88,7 +89,9 @@ class Drains:
         """
         match message:
             case Apply():
-                return self._context.parts.readers.ask(member, message, partial(self._tell, member))
+                # News is sent only once, because a copy could overtake later news.
+                tell = partial(self._context.tell, member)
+                return self._context.parts.readers.ask(member, message, tell)
             case Count(_, service):
                 return self._context.count(service)
             case Progress():
@@ -99,10 +102,6 @@ class Drains:
         return NoAnswer.ABSENT
 
     # Steps.
-
-    def _tell(self, member: str, progress: Progress) -> None:
-        """Send a draining member a reader's progress, once: a copy could overtake later news."""
-        self._context.tell(member, progress)
 
     def _new_wait(
         self, target: DrainTarget, timeout: float, delay: float, progress: ShowProgress | None

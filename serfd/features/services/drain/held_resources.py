@@ -3,8 +3,6 @@
 from collections.abc import Collection
 from typing import NamedTuple, Protocol
 
-from twisted.internet.defer import Deferred
-
 
 class Obstacle(NamedTuple):
     """A member that a drain waits for before it changes anything."""
@@ -20,7 +18,7 @@ class HeldResources(Protocol):
 
     deciding: set[int]
 
-    def handed_over(self, timeout: float) -> "Deferred[list[str]]": ...
+    async def handed_over(self, timeout: float) -> list[str]: ...
 
     async def drain_obstacles(self) -> list[Obstacle]: ...
 

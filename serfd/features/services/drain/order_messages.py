@@ -56,6 +56,6 @@ class Reply(Struct, frozen=True, omit_defaults=True):
     state: DrainState | None = None
     error: str = ""
     code: str = ""
-    """The type of the error: one of the codes in `values.ERROR_CODES`, or empty."""
+    """The type of the error: one of the codes in `ERROR_CODES`, or empty."""
     knows_until_gone: bool = False
     """Always true with a ticket. Without it, 0.16.0 refuses to order `until_gone`."""

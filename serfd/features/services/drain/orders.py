@@ -20,7 +20,6 @@ from serfd.features.services.drain.drains import Drains
 from serfd.features.services.drain.held_resources import HeldResources
 from serfd.features.services.drain.order_messages import Ask, MaintenanceOrder, Reply
 from serfd.features.services.registry import Registry
-from serfd.features.services.withdrawals import requested
 
 TICKET_TIME = 10.0
 """Seconds for which a ticket can begin an order."""
@@ -43,8 +42,7 @@ class _Agent(Asker, Protocol):
     registry: Registry
     allows_remote_maint: bool
 
-    @property
-    def drains(self) -> Drains: ...
+    drains: Drains
 
     @property
     def resources(self) -> HeldResources: ...
@@ -105,7 +103,6 @@ class Orders:
         self, order: MaintenanceOrder, by: str, progress: ShowProgress | None
     ) -> Deferred[DrainState]:
         drains = self._agent.drains
-        registry = self._agent.registry
         if order.wait and order.enable:
             return drains.drain(
                 order.instance,
@@ -128,20 +125,16 @@ class Orders:
                 progress=progress,
             )
         # Without `wait`, the order is done once it is stored.
-        kept_resources: list[str] = []
-        if order.enable:
-            kept_resources = [] if order.instance else self._agent.resources.kept_in_maintenance()
-            scope = registry.scope_of(order.instance)
-            asked = requested(
-                scope,
-                order.reason,
-                by=by,
-                until_restart=order.until_restart,
-                until_gone=order.until_gone,
-            )
-            stored = registry.withdraw(asked)
-        else:
-            stored = registry.set_maintenance(order.instance, enable=False)
+        is_node_withdrawn = order.enable and not order.instance
+        kept_resources = self._agent.resources.kept_in_maintenance() if is_node_withdrawn else []
+        stored = self._agent.registry.set_maintenance(
+            order.instance,
+            enable=order.enable,
+            reason=order.reason,
+            by=by,
+            until_restart=order.until_restart,
+            until_gone=order.until_gone,
+        )
         state = DrainState("done", {}, (), {}, tuple(kept_resources), "not waited for")
         return stored.addCallback(lambda _: state)
 

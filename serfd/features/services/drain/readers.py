@@ -159,9 +159,8 @@ class Readers:
 
     def share(self, job: int, name: str) -> None:
         """Note that the same plugin's readers on other members wait for the same work as a job."""
-        found = self._jobs.get(job)
-        if found is not None:
-            found.shared_as = name
+        if job in self._jobs:
+            self._jobs[job].shared_as = name
 
     def read_for_clients(self, service: str) -> None:
         """Make drains of `service` wait for this node from now on, as a client here follows it."""

@@ -10,8 +10,8 @@ from serfd.agent import asking
 from serfd.agent.asking import NoAnswer
 from serfd.agent.surveys import Asker, LongTopic
 from serfd.base.errors import CommandError, DrainIncomplete
-from serfd.base.text import nearest
-from serfd.events import Member, Status
+from serfd.events import Member
+from serfd.features.member_names import check_alive
 from serfd.features.services.drain.drain_state import ERROR_CODES, DrainState, ShowProgress
 from serfd.features.services.drain.order_messages import Ask, MaintenanceOrder, Reply
 from serfd.features.services.drain.orders import Orders
@@ -27,8 +27,8 @@ ORDER_SIZE_MAX = 1024
 class _Agent(Asker, Protocol):
     maintenance_topic: LongTopic[Ask, Reply]
 
-    @property
-    def orders(self) -> Orders: ...
+    orders: Orders
+
     def member(self, name: str) -> Member | None: ...
     def members(self) -> Sequence[Member]: ...
 
@@ -54,35 +54,19 @@ def give_order(
 async def _give(
     agent: _Agent, member: str, order: MaintenanceOrder, progress: ShowProgress | None
 ) -> DrainState:
-    _check_alive(agent, member)
-    ticket = await _ticket(agent, member, order)
-    try:
-        return await _follow(agent, member, Ask(ticket=ticket, order=order), progress)
-    except CancelledError:
-        # The ticket without the order tells the member to end its wait.
-        _ = Deferred.fromCoroutine(agent.maintenance_topic.ask(member, Ask(ticket=ticket)))
-        raise
-
-
-def _check_alive(agent: _Agent, name: str) -> None:
-    member = agent.member(name)
-    if member is None:
-        near = nearest(name, [known.name for known in agent.members()])
-        hint = f"; did you mean {near!r}?" if near else ""
-        raise CommandError(f"there is no member {name!r}{hint}")
-    if member.status is not Status.ALIVE:
-        raise CommandError(f"{name} is not alive: its status is {member.status.name.lower()}")
-
-
-async def _ticket(agent: _Agent, member: str, order: MaintenanceOrder) -> int:
-    """Return a new ticket of `member`. Raises CommandError if it cannot take the order."""
+    check_alive(member, agent.member(member), (known.name for known in agent.members()))
     reply = await agent.maintenance_topic.ask(member, Ask(), insist=True)
     if reply is NoAnswer.SILENT:
         raise CommandError(f"{member} does not answer, and nothing has changed: run serfctl doctor")
     if isinstance(reply, NoAnswer):
         raise CommandError(f"{member} runs Serf, which knows no maintenance")
     _raise_error(member, reply)
-    return reply.ticket
+    try:
+        return await _follow(agent, member, Ask(ticket=reply.ticket, order=order), progress)
+    except CancelledError:
+        # The ticket without the order tells the member to end its wait.
+        _ = Deferred.fromCoroutine(agent.maintenance_topic.ask(member, Ask(ticket=reply.ticket)))
+        raise
 
 
 async def _follow(
@@ -103,7 +87,7 @@ async def _follow(
                     progress(state)
                 if state.stage == "done":
                     return state
-        await deferLater(agent.reactor, POLL_INTERVAL, lambda: None)
+        await deferLater(agent.reactor, POLL_INTERVAL)
     raise DrainIncomplete(f"{member} no longer answers; serfctl status -all shows what holds")
 
 

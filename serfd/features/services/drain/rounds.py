@@ -6,6 +6,8 @@
 from collections.abc import Iterable, Mapping
 from math import inf
 
+from msgspec import Struct
+
 from serfd.agent.asking import INTERVAL, QUICK_REPEATS, NoAnswer
 from serfd.events import Status
 from serfd.protocol.wire.drain_messages import Counted, Message, Outcome, Progress
@@ -23,22 +25,20 @@ SILENT = "no answer yet"
 """The reason to wait for a member that has said nothing."""
 
 
-class PeerRound:
-    """Counts the instances of one service that stay if this node drains its own."""
+class PeerRound(Struct, eq=False):
+    """Counts the instances of one service that stay if this node drains its own.
 
-    def __init__(self, me: str, keep: int) -> None:
-        """`me` is this node's name, and `keep` the number of instances that must stay."""
-        self._me = me
-        self._keep = keep
-        self._healthy_by_gossip: Mapping[str, int] = {}
-        self._answers: dict[str, Counted] = {}
-        self._asked_at: dict[str, float] = {}
-        self._open_questions: set[str] = set()
-        self._due = -inf
+    `me` is this node's name, and `keep` the number of instances that must stay.
+    """
 
-    def update(self, listed: Mapping[str, int]) -> None:
-        """Take the number of healthy instances on each member, as gossip has them."""
-        self._healthy_by_gossip = listed
+    _me: str
+    _keep: int
+    healthy_by_gossip: Mapping[str, int] = {}
+    """The number of healthy instances on each member; the caller keeps it up to date."""
+    _answers: dict[str, Counted] = {}
+    _asked_at: dict[str, float] = {}
+    _open_questions: set[str] = set()
+    _due: float = -inf
 
     def answered(self, member: str, answer: Message | NoAnswer | None) -> None:
         """Take a peer's answer. For a peer that cannot count, use the number from gossip."""
@@ -46,7 +46,7 @@ class PeerRound:
         if isinstance(answer, Counted):
             self._answers[member] = answer
         elif answer is not NoAnswer.SILENT:
-            self._answers[member] = Counted(self._healthy_by_gossip.get(member, 0), 0)
+            self._answers[member] = Counted(self.healthy_by_gossip.get(member, 0), 0)
 
     @property
     def staying(self) -> int:
@@ -55,7 +55,7 @@ class PeerRound:
         return sum(
             answer.staying
             for name, answer in self._answers.items()
-            if name in self._healthy_by_gossip
+            if name in self.healthy_by_gossip
         )
 
     @property
@@ -66,14 +66,14 @@ class PeerRound:
     @property
     def is_refused(self) -> bool:
         """Whether too few instances can stay."""
-        return sum(self._most_that_may_stay(name) for name in self._healthy_by_gossip) < self._keep
+        return sum(self._most_that_may_stay(name) for name in self.healthy_by_gossip) < self._keep
 
     @property
     def waiting(self) -> dict[str, str]:
         """The members whose answers the decision still needs, each with the reason."""
         found = {name: SILENT for name in self._asked_at if name not in self._answers}
         found |= {name: "it drains too" for name, answer in self._answers.items() if answer.claimed}
-        return {name: why for name, why in found.items() if name in self._healthy_by_gossip}
+        return {name: why for name, why in found.items() if name in self.healthy_by_gossip}
 
     def to_ask(self, now: float) -> list[str]:
         """Return the peers to ask now, beginning with those that were asked longest ago.
@@ -85,7 +85,7 @@ class PeerRound:
         self._due = now + ROUND_INTERVAL
         doubtful = [
             name
-            for name in self._healthy_by_gossip
+            for name in self.healthy_by_gossip
             if name != self._me
             and name not in self._open_questions
             and (name not in self._answers or self._answers[name].claimed)
@@ -101,36 +101,37 @@ class PeerRound:
     def _most_that_may_stay(self, name: str) -> int:
         answer = self._answers.get(name)
         if answer is None:
-            return self._healthy_by_gossip[name]
+            return self.healthy_by_gossip[name]
         # Of two members that drain at once, the one whose name sorts first prevails. Say n1 and n2
         # drain the last two instances, and each finds the other's claim. n2 gives up. n1 asks
         # again, and finds that n2's instance stays.
         return answer.staying + answer.claimed if name > self._me else answer.staying
 
 
-class ReaderRound:
-    """Knows which members have applied one change."""
+class ReaderRound(Struct, eq=False, kw_only=True):
+    """Knows which members have applied one change.
 
-    def __init__(self, *, is_forced: bool) -> None:
-        """`is_forced`: do not wait for a reader that keeps its list on purpose."""
-        self._is_forced = is_forced
-        self.waiting: dict[str, str] = {}
-        """The readers whose confirmation is awaited, each with the reason."""
-        self.confirmed: set[str] = set()
-        self.unconfirmed: dict[str, str] = {}
-        """The possible readers that cannot confirm and are not awaited, each with the reason."""
-        self._excused: dict[str, str] = {}
-        self._ever_awaited: set[str] = set()
-        self._shared_work: dict[str, tuple[str, ...]] = {}
-        """For each reader, the names of work that any one of several readers can do for all. It
-        names none while it has other work left."""
-        self._confirmed_shared_work: set[str] = set()
-        self._awaited_but_down: set[str] = set()
-        self._due: dict[str, float] = {}
-        """When each reader may be asked again, if no answer of it is awaited."""
-        self._open_questions: set[str] = set()
-        self.silent: set[str] = set()
-        """The readers that have not answered the last question."""
+    `is_forced`: do not wait for a reader that keeps its list on purpose.
+    """
+
+    is_forced: bool
+    waiting: dict[str, str] = {}
+    """The readers whose confirmation is awaited, each with the reason."""
+    confirmed: set[str] = set()
+    unconfirmed: dict[str, str] = {}
+    """The possible readers that cannot confirm and are not awaited, each with the reason."""
+    _excused: dict[str, str] = {}
+    _ever_awaited: set[str] = set()
+    _shared_work: dict[str, tuple[str, ...]] = {}
+    """For each reader, the names of work that any one of several readers can do for all. It
+    names none while it has other work left."""
+    _confirmed_shared_work: set[str] = set()
+    _awaited_but_down: set[str] = set()
+    _due: dict[str, float] = {}
+    """When each reader may be asked again, if no answer of it is awaited."""
+    _open_questions: set[str] = set()
+    silent: set[str] = set()
+    """The readers that have not answered the last question."""
 
     def update(self, members: Iterable[tuple[str, Status, bool | None]]) -> None:
         """Take all members, each with whether it reads the service; None if it does not say."""
@@ -185,7 +186,7 @@ class ReaderRound:
             else:
                 self.confirmed.add(member)
             self._excuse_replaced()
-        elif progress.outcome is Outcome.STUCK and self._is_forced:
+        elif progress.outcome is Outcome.STUCK and self.is_forced:
             del self.waiting[member]
             self.unconfirmed[member] = self._excused[member] = progress.why
         else:

@@ -6,7 +6,7 @@ from serfd.base.errors import CommandError
 from serfd.events import Instance, health_in
 from serfd.features.services.definitions import NODE
 from serfd.features.services.drain.context import DrainContext
-from serfd.features.services.withdrawals import WHOLE_NODE, Withdrawal, requested
+from serfd.features.services.withdrawals import WHOLE_NODE, Withdrawal
 
 
 class DrainTarget:
@@ -54,22 +54,9 @@ class DrainTarget:
             # Readers may still list an instance that went a moment ago. So with none left they are
             # asked all the same, under the name of the scope.
             return self._ids() or [self.scope.name]
-        return [instance for instance in self._ids() if not self._is_held_by_others(instance)]
+        return [instance for instance in self._ids() if not self._other_authors(instance)]
 
     # Withdrawing.
-
-    def new_withdrawal(
-        self, reason: str, *, by: str, until_restart: bool, until_gone: bool
-    ) -> Withdrawal:
-        """Return the `Withdrawal` that a drain of the target will add, without adding it.
-
-        Raises the errors that `Registry.withdraw` would raise.
-        """
-        asked = self.own_withdrawal or requested(
-            self.scope, reason, until_restart=until_restart, until_gone=until_gone, by=by
-        )
-        self._registry.check_withdrawal(asked)
-        return asked
 
     def check_withdrawn(self) -> None:
         """Raise CommandError if somebody has ended the maintenance of a drained instance."""
@@ -92,8 +79,6 @@ class DrainTarget:
         """
         is_deploy = self.own_withdrawal is not None and self.own_withdrawal.author == "deploy"
         awaited = self._registry.awaited_in(self.scope, is_deploy=is_deploy)
-        if self.own_withdrawal is None:
-            return awaited
         return [instance for instance in awaited if "operator" not in self._other_authors(instance)]
 
     def why_checks_fail(self) -> str:
@@ -172,10 +157,11 @@ class DrainTarget:
         return self._registry.instances_in(self.scope)
 
     def _other_authors(self, instance: str) -> set[str]:
-        """Return who has withdrawn `instance` or the node, besides this target's own author."""
-        assert self.own_withdrawal is not None
+        """Return who has withdrawn `instance` or the node, besides this target's own author.
+
+        An operator's return ends the withdrawals of all authors, so for that there are no others.
+        """
+        if self.own_withdrawal is None:
+            return set()
         authors = self._registry.authors(instance) | self._registry.authors(NODE)
         return authors - {self.own_withdrawal.author}
-
-    def _is_held_by_others(self, instance: str) -> bool:
-        return self.own_withdrawal is not None and bool(self._other_authors(instance))

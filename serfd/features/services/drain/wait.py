@@ -6,7 +6,9 @@ the maintenance, and likewise waits for the readers.
 """
 
 import logging
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass
 from functools import lru_cache, partial
 from itertools import islice
 from math import inf
@@ -52,28 +54,22 @@ RECHECK_INTERVAL = 1.0
 _log = logging.getLogger("serfd.services")
 
 
+@dataclass(eq=False, repr=False)
 class DrainWait:
     """Carries out one call of `drain` or `undrain`, and reports its progress to the caller."""
 
-    def __init__(
-        self,
-        context: DrainContext,
-        target: DrainTarget,
-        timeout: float,
-        delay: float,
-        progress: ShowProgress | None,
-    ) -> None:
-        self._context = context
-        self._node = node = context.node
-        self._registry = context.registry
-        self._target = target
+    _context: DrainContext
+    _target: DrainTarget
+    _timeout: float
+    _delay: float
+    _progress: ShowProgress | None
+
+    def __post_init__(self) -> None:
+        self._node = node = self._context.node
+        self._registry = self._context.registry
         # Identifies this wait in its messages, and in the claims that it makes.
         self.number = node.random.getrandbits(63)
-        self._description = target.description
-        self._timeout = timeout
-        self._delay = delay
-        self._deadline = self._now + timeout
-        self._progress = progress
+        self._deadline = self._now + self._timeout
         self._shown: DrainState | None = None
         self._shown_at = self._stage_began = -inf
         self._stage: Stage | None = None
@@ -130,9 +126,7 @@ class DrainWait:
                 for member in self._node.members()
                 if health_in(member.tags) == MAINTENANCE
             }
-            self._warnings = await self._context.parts.resources.needed_votes(
-                in_maintenance=in_maintenance
-            )
+            self._warnings = await self._context.parts.resources.needed_votes(in_maintenance)
             for warning in self._warnings:
                 _log.warning("%s", one_line(warning))
         return await self._finish(storing, is_withdrawn=True)
@@ -190,10 +184,11 @@ class DrainWait:
             self._open_questions.discard(question)
             self._wake_if_done(round_)
 
-        asked = self._context.ask(member, message, interval=interval)
-        question = asked.addCallback(partial(round_.answered, member))
+        question = self._context.ask(member, message, interval=interval).addCallback(
+            partial(round_.answered, member)
+        )
         self._open_questions.add(question)
-        _ = question.addErrback(lambda failure: failure.trap(CancelledError)).addCallback(ended)
+        _ = question.addErrback(Failure.trap, CancelledError).addCallback(ended)
 
     def _wake_if_done(self, round_: PeerRound | ReaderRound) -> None:
         """Wake the sleeping drain if the answer that `round_` has just received may let it go on.
@@ -245,7 +240,6 @@ class DrainWait:
         Raises LastInstance if too few would be left.
         """
         node = self._node
-        context = self._context
         # Withdrawing an unhealthy instance takes nothing from its service, and needs no count.
         services = {
             instance.service.name.lower()
@@ -255,7 +249,7 @@ class DrainWait:
         for service in sorted(services) if keep else ():
             self._peer_rounds[service] = peers = PeerRound(node.name, keep)
             # This node's instances outside the target count too, and need no question.
-            peers.answered(node.name, context.count(service, without=self.number))
+            peers.answered(node.name, self._context.count(service, without=self.number))
         version = None
         while open_rounds := {k: v for k, v in self._peer_rounds.items() if not v.is_granted}:
             waiting = {node.name: node.trust.reason}
@@ -275,17 +269,13 @@ class DrainWait:
     def _list_instances(self) -> None:
         """Tell each round of peers how many healthy instances gossip shows on each member."""
         # A round counts only the answers of listed members, so this node is always listed.
-        listed: dict[str, dict[str, int]] = {
-            name: {self._node.name: 0} for name in self._peer_rounds
-        }
+        listed = {name: Counter({self._node.name: 0}) for name in self._peer_rounds}
         for instance in self._context.catalog.instances(self._node.members()):
-            if not instance.is_healthy:
-                continue
             counts = listed.get(instance.service.name.lower())
-            if counts is not None:
-                counts[instance.member.name] = counts.get(instance.member.name, 0) + 1
+            if counts is not None and instance.is_healthy:
+                counts[instance.member.name] += 1
         for service, peers in self._peer_rounds.items():
-            peers.update(listed[service])
+            peers.healthy_by_gossip = listed[service]
 
     def _ask_peers(self, rounds: Mapping[str, PeerRound], keep: int) -> dict[str, str]:
         """Ask the peers that are due; return the awaited ones with reasons, or raise a refusal."""
@@ -301,11 +291,11 @@ class DrainWait:
     def _refusal(self, service: str, keep: int) -> str:
         if keep > 1:
             return (
-                f"without {self._description}, {service} would have "
+                f"without {self._target.description}, {service} would have "
                 f"fewer than {keep} healthy instances"
             )
         verb = "is" if self._target.scope.instance else "has"
-        return f"{self._description} {verb} the last healthy instance of {service}"
+        return f"{self._target.description} {verb} the last healthy instance of {service}"
 
     # The checks.
 
@@ -315,7 +305,6 @@ class DrainWait:
         The checks are run afresh at the start and at the end of that time.
         """
         target = self._target
-        registry = self._registry
         self._recheck()
         while True:
             await self._await_checks(target.why_checks_fail)
@@ -325,7 +314,7 @@ class DrainWait:
                 await self._pause("checks", {self._node.name: why}, until=until)
             if seconds and not target.why_checks_fail():
                 self._recheck()
-                while any(map(registry.is_rechecking, target.ids_that_must_pass())):
+                while any(map(self._registry.is_rechecking, target.ids_that_must_pass())):
                     await self._pause("checks", {self._node.name: target.why_checks_fail()})
             if not target.why_checks_fail():
                 return
@@ -363,7 +352,8 @@ class DrainWait:
         self._kept_resources = None
         self._is_handing_over = True
         self._registry.give_up_resources()
-        over = self._context.parts.resources.handed_over(max(0.0, self._deadline - self._now))
+        timeout = max(0.0, self._deadline - self._now)
+        over = Deferred.fromCoroutine(self._context.parts.resources.handed_over(timeout))
         return over.addErrback(lambda failure: [failure.getErrorMessage()]).addCallback(done)
 
     async def _await_readers(self, *, is_withdrawn: bool, is_forced: bool) -> bool:
@@ -389,7 +379,9 @@ class DrainWait:
         # Each member gossips hashes of the services that it reads, in a trailer after its tags.
         hashes = wire.hashes_of(names - {""})
         decode = lru_cache(TRAILERS_MAX)(wire.decode_trailer)
-        while self._is_in_effect(is_withdrawn=is_withdrawn):
+        while is_withdrawn or not target.why_unusable():
+            if is_withdrawn:
+                target.check_withdrawn()
             if version != node.members_version:
                 version = node.members_version
                 for readers in self._reader_rounds.values():
@@ -441,13 +433,6 @@ class DrainWait:
             else:
                 yield name, status, None if reads is None else not hashes.isdisjoint(reads)
 
-    def _is_in_effect(self, *, is_withdrawn: bool) -> bool:
-        """Whether the drain or return is still in effect. Raises CommandError if it was undone."""
-        if not is_withdrawn:
-            return not self._target.why_unusable()
-        self._target.check_withdrawn()
-        return True
-
     async def _finish(self, storing: list[Failure | None], *, is_withdrawn: bool) -> DrainState:
         """Wait for the delay and for the write in `storing`; return the final state."""
         until = self._now + self._delay
@@ -456,15 +441,14 @@ class DrainWait:
         while self._now < until:
             await self._pause("delay", {}, until=until)
             if is_withdrawn:
-                # This raises if somebody has ended the maintenance.
-                self._is_in_effect(is_withdrawn=True)
+                self._target.check_withdrawn()
         while not storing:
             await self._pause("delay", {self._node.name: "storing the change"})
         if storing[0] is not None:
             storing[0].raiseException()
         state = self._state("done", {})
         self._context.parts.record(
-            "maint", f"{self._description} is {'drained' if is_withdrawn else 'back'}"
+            "maint", f"{self._target.description} is {'drained' if is_withdrawn else 'back'}"
         )
         if self._progress is not None:
             self._progress(state)
@@ -501,7 +485,7 @@ class DrainWait:
             # The stage "peers" is the only one of a drain that comes before its withdrawal.
             then = self._target.maintenance_note(has_begun=stage != "peers")
             text = f"after {self._timeout:g} s, still waiting for {_named(waiting)}{then}"
-            _log.warning("maintenance of %s: %s", self._description, text)
+            _log.warning("maintenance of %s: %s", self._target.description, text)
             raise DrainIncomplete(text)
         # The deadline can have passed here only during a handover. It must not make the loop spin.
         deadline = self._deadline if self._now < self._deadline else inf

@@ -2,6 +2,7 @@
 
 import pytest
 
+from serfd.features.services.drain.drains import Drains
 from serfd.hooks import CommandError, DrainIncomplete
 from serfd.protocol.wire.drain_messages import Apply, Outcome
 from tests.features.services.drain.conftest import Balancer, Operator
@@ -53,7 +54,15 @@ def test_a_reload_that_fails_is_named_and_waited_for(site, tmp_path):
     assert again.result().confirmed == ("n3",)
 
 
-def test_a_drain_asks_only_the_readers_of_its_service(site):
+def test_a_drain_asks_only_the_readers_of_its_service(site, monkeypatch):
+    asked = set()
+    reply = Drains.reply
+
+    def noted(drains, *question):
+        asked.add(drains._context.node.name)
+        return reply(drains, *question)
+
+    monkeypatch.setattr(Drains, "reply", noted)
     web = site(size=12)
     web.cluster.load(Balancer, on="n3")
     other = web.cluster.load(Balancer, on="n4", service="db", seconds=1000)
@@ -61,9 +70,7 @@ def test_a_drain_asks_only_the_readers_of_its_service(site):
     web.cluster.load(Operator, on=web.cluster.names[2:])
     assert web.drain("n1").result(within=1).confirmed == ("n3", "n5")
     assert not other.applied
-    # A daemon makes its `drains` at the first question.
-    asked = {it for it in web.cluster.names[1:] if "drains" in vars(web.cluster._agent_of(it))}
-    assert asked == {"n2", "n3", "n5"}
+    assert asked - {"n1"} == {"n2", "n3", "n5"}
 
 
 def test_a_reader_on_the_drained_node_counts_too(site):
