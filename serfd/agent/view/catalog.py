@@ -107,19 +107,16 @@ class Catalog:
     def _with_last_resorts(self, member: Member, found: Sequence[Service]) -> Sequence[Service]:
         """Return a living member's services, with those of failing services marked as such."""
         member_health = member.tags.get("health")
-        if member_health == "maint" or not any(
-            service.name.lower() in self._failing for service in found
-        ):
+        names = {service.name.lower() for service in found}
+        if member_health == "maint" or names.isdisjoint(self._failing):
             return found
         marked = []
         for service in found:
-            if (
-                service.health != "maint"
-                and not service.has_ended
-                and service.name.lower() in self._failing
-            ):
+            if service.health == "maint":
+                marked.append(service)
+            elif not service.has_ended and service.name.lower() in self._failing:
                 marked.append(replace(service, is_last_resort=True))
-            elif service.health != "maint" and member_health == "critical":
+            elif member_health == "critical":
                 # `as_served` may show this critical member as a warning, for the failing service.
                 # Its other services must still look critical to a file that lists them all.
                 marked.append(replace(service, health="critical"))

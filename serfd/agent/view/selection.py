@@ -76,9 +76,11 @@ def _matcher(dialect: Dialect, what: str, pattern: str) -> Callable[[str], bool]
 
 
 def _status(status: Status | str) -> Status:
-    if not isinstance(status, int) and status not in _STATUSES:
+    if not isinstance(status, str):
+        return status
+    if status not in _STATUSES:
         raise ValueError(f"status {status!r}, expected {', '.join(_STATUSES)}")
-    return _STATUSES[status] if isinstance(status, str) else status
+    return _STATUSES[status]
 
 
 def _excluded(text: str) -> tuple[str, str]:

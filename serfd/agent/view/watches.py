@@ -67,21 +67,21 @@ class Watches:
     def reloaded(self, rules: tuple[ServiceRule, ...]) -> None:
         """The configuration was read again: wake all watches, and call `reload_listeners`."""
         self.reload_listeners.call()
-        if are_new := rules != self.rules:
-            self.rules = rules
-            # Forces the `update` below to run, although no member has changed.
-            self._trust = None
+        are_new = rules != self.rules
+        self.rules = rules
         if are_new or not self.serves_when_all_fail:
             # `_review_failing` builds it anew if it is still needed.
             self._failing = None
         # `failing` without the setting means that it has just been switched off. One more review
         # then empties the set.
-        if self.serves_when_all_fail or self.failing:
+        needs_review = self.serves_when_all_fail or bool(self.failing)
+        if are_new or needs_review:
+            # Forces the `update` below to run, although no member has changed.
             self._trust = None
         is_switched_off = bool(self.failing) and not self.serves_when_all_fail
         for watch in self.open:
             watch.wake(select_again=are_new or is_switched_off)
-        if self.open or self.serves_when_all_fail or self.failing:
+        if self.open or needs_review:
             self.update()
 
     def update(self) -> None:
