@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from itertools import permutations
 
 from serfd.events import Member, Status
 from serfd.protocol.serf.leaving import Stage
@@ -62,12 +63,10 @@ class Nodes:
     def parted(self, island: Collection[str]) -> bool:
         """Whether the nodes named in `island` and all others see each other as failed."""
         inside = self.in_cluster()
-        here = [process for process in inside if process.key in island]
-        there = [process for process in inside if process.key not in island]
         return all(
-            self.sees(insider, other, Status.FAILED) and self.sees(other, insider, Status.FAILED)
-            for insider in here
-            for other in there
+            self.sees(one, other, Status.FAILED)
+            for one, other in permutations(inside, 2)
+            if (one.key in island) != (other.key in island)
         )
 
     def all_see(self, process: Process, status: Status) -> bool:

@@ -101,7 +101,8 @@ class PluginNode:
         if name in self._tables:
             raise ValueError(f"[plugins.{name}] exists already: reload it, or choose another name")
         table = settings if name == file else {"plugin": file, **settings}
-        plugin = self._change(name, table)
+        self._reload({**self._tables, name: table})
+        plugin = self.plugin(name)
         self._wait.stored_events()
         return plugin
 
@@ -112,7 +113,8 @@ class PluginNode:
         if settings:
             file = {"plugin": table["plugin"]} if "plugin" in table else {}
             table = {**file, **settings}
-        return self._change(name, table)
+        self._reload({**self._tables, name: table})
+        return self.plugin(name)
 
     def unload(self, name: str) -> None:
         """Disable a plugin by removing its table."""
@@ -139,10 +141,6 @@ class PluginNode:
         except ValueError:
             return None
         return str(self._tables.get(name, {}).get("plugin", name))
-
-    def _change(self, name: str, table: Mapping[str, Any]) -> Any:
-        self._reload({**self._tables, name: table})
-        return self.plugin(name)
 
     def _reload(self, tables: Tables) -> None:
         change = self._wait.coroutine(self.daemon.prepare_reload(self._with(tables)))
@@ -221,19 +219,14 @@ class PluginNodes:
 
     def _add(self, name: str) -> None:
         process = self._nodes.running(name)
-        config = self._config if name == HOST else self._without_plugins(name)
+        config = self._config
+        if name != HOST:
+            own_dir = str(Path(config.state_dir, name)) if config.state_dir else ""
+            config = msgspec.structs.replace(
+                config, plugins={}, event_handlers=[], state_dir=own_dir
+            )
         self._by_name[name] = node = PluginNode(
             name, self._nodes, self._wait, config, self._folders, config.plugins
         )
         node.start(process)
         self._wait.stored_events()
-
-    def _without_plugins(self, name: str) -> Config:
-        """Return the configuration for a node other than `n1`, with its own state directory."""
-        folder = self._config.state_dir
-        return msgspec.structs.replace(
-            self._config,
-            plugins={},
-            event_handlers=[],
-            state_dir=str(Path(folder) / name) if folder else "",
-        )
