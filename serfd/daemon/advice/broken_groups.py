@@ -10,7 +10,6 @@ from msgspec import Struct, structs
 
 from serfd.config.settings import Config
 from serfd.features.failover.resources.groups import Groups, NoLeaderError
-from serfd.features.failover.resources.settings import ResourceSettings
 from serfd.plugin_host.loader import LoadedPlugin, prepare_all
 
 
@@ -67,5 +66,12 @@ def _resources_of(plugin: LoadedPlugin, config: Config) -> Iterator[_Resource]:
     process = "" if plugin.child is None else plugin.name
     for value in () if settings is None else structs.astuple(settings):
         for name, table in value.items() if isinstance(value, Mapping) else ():
-            if isinstance(table, ResourceSettings):
+            if hasattr(table, "follows") and _is_resource(table):
                 yield _Resource(plugin.name, name, table.follows, process)
+
+
+def _is_resource(table: object) -> bool:
+    # Imported late, because a configuration without resources needs none of their code.
+    from serfd.features.failover.resources.settings import ResourceSettings
+
+    return isinstance(table, ResourceSettings)

@@ -78,7 +78,7 @@ class EventReceiver:
         """`memberlist` exchanges states, which contain events."""
         self._context = context
         self._memberlist = memberlist
-        self.doorman = EventFilter(context, memberlist)
+        self.event_filter = EventFilter(context, memberlist)
         self._order = EventOrder(gave_up=self.gave_up)
         context.sizes.add("Lamport times of missing events", self._order.held_times, HELD_MAX)
         self._coalescer = UserCoalescer(coalesce_period, quiescent_period)
@@ -181,7 +181,7 @@ class EventReceiver:
             for event in unhandled
             if (event.ltime < past or event_digest(event) in self.handled)
             and _size_of(event) <= EVENT_SIZE_MAX
-            and (not event.envelope or self.doorman.admits(event, event_digest(event)))
+            and (not event.envelope or self.event_filter.admits(event, event_digest(event)))
         ]
         if events:
             self._context.notify(self.notify_missed, events)
@@ -381,7 +381,7 @@ class EventReceiver:
             is_fetched = self._in_order.pop(digest, False)
             if digest in self.handled:
                 continue
-            if event.envelope and not self.doorman.admits(event, digest):
+            if event.envelope and not self.event_filter.admits(event, digest):
                 # It counts as handled, so that no replay runs it after the tags have changed.
                 self.handled.add(digest, at=self._context.time.now)
             elif self._coalescer.take(event, self._context.time.now):
