@@ -1,7 +1,6 @@
 """Ports in a simulated cluster: plugins listen, and tests connect without a network."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from twisted.internet.address import IPv4Address
@@ -123,15 +122,17 @@ class VirtualOpener:
         return [answer for answer, to in port.sent if to.host == host]
 
 
-@dataclass(eq=False)
 class _VirtualPort:
     """An open port of a simulated node."""
 
-    address: str
-    _closed: Callable[[], object]
-    received: Received = lambda *_: None
-    sent: list[tuple[bytes, Address]] = field(default_factory=list)
-    """The datagrams that the plugin has sent, with their destinations."""
+    def __init__(
+        self, address: str, closed: Callable[[], object], received: Received = lambda *_: None
+    ) -> None:
+        self.address = address
+        self.received = received
+        self.sent: list[tuple[bytes, Address]] = []
+        """The datagrams that the plugin has sent, with their destinations."""
+        self._closed = closed
 
     def send(self, data: bytes, to: Address) -> None:
         self.sent.append((data, to))
