@@ -6,7 +6,9 @@ A client starts no task of its own except for a `View`: everything else runs in 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Self
+from contextlib import AbstractAsyncContextManager
+from functools import cached_property
+from typing import Any, Self
 
 from . import commands
 from .commands import Request, method
@@ -14,7 +16,6 @@ from .link import Link, LoopDriver
 from .roster import Roster
 from .sessions import Session, documented
 from .streams import ANSWERS_MAX, RECORDS_MAX, Answers, Events, LogLines
-from .tls_files import TlsFiles
 from .views import Follower, View
 
 
@@ -24,16 +25,9 @@ class LoopClient(Session):
 
     driver: LoopDriver
 
-    def __init__(
-        self,
-        driver: LoopDriver,
-        address: str,
-        auth: str,
-        tls: TlsFiles | None,
-        timeout: float | None,
-    ) -> None:
-        super().__init__(driver, address, auth, tls, timeout)
-        self._connecting = driver.lock()
+    @cached_property
+    def _connecting(self) -> AbstractAsyncContextManager[Any]:
+        return self.driver.lock()
 
     async def __aenter__(self) -> Self:
         """Connect. Raises CannotConnect, WrongToken."""

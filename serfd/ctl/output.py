@@ -67,6 +67,10 @@ def member_name(member: Mapping[str, Any]) -> str:
     return member.get("Name") or ""
 
 
+def agent_name(stats: Mapping[str, Mapping[str, str]]) -> str:
+    return stats["agent"]["name"]
+
+
 def columns(rows: Sequence[tuple[str, ...]]) -> str:
     """Format rows of equal length as lines, all columns but the last padded to the widest cell."""
     if not rows:

@@ -189,7 +189,7 @@ def _play(options: argparse.Namespace, seed: int) -> tuple[Outcome, float]:
 
 def _print_timeline(outcome: Outcome, cpu: float) -> None:
     cluster = outcome.cluster
-    timeline = Timeline.of(cluster.history)
+    timeline = Timeline(cluster.history)
     for at, line in timeline.lines:
         print(f"{at:9.3f}  {line}")
     print()

@@ -1,8 +1,8 @@
 """The history of a run for people: one line for an event that many nodes saw."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
-from dataclasses import dataclass, field
+from collections.abc import Collection
+from dataclasses import dataclass
 from math import inf
 
 from serfd.events import MemberEventKind
@@ -36,32 +36,26 @@ class Episode:
     """The fault that excuses an accusation; empty if any of the nodes has no excuse."""
 
 
-@dataclass(slots=True)
 class Timeline:
     """The history of a run, read once from its start."""
 
-    lines: list[tuple[float, str]] = field(default_factory=list)
-    refutations: int = 0
-    accusations: Counter[str] = field(default_factory=Counter)
-    """How many suspicions and failures there were; one that many nodes saw counts once."""
-    wrong: Counter[str] = field(default_factory=Counter)
-    """How many of them were about healthy members."""
-    _open_episodes: dict[tuple[str, str], Episode] = field(default_factory=dict)
-    """The episodes that may get further reports, by the kind of event and the member."""
-    _learns_until: dict[str, float] = field(default_factory=lambda: defaultdict(lambda: inf))
-    """Until when a new node learns of the others, which is not worth a line for each of them."""
-    _truth: Truth = field(default_factory=lambda: Truth(()))
-
-    @classmethod
-    def of(cls, history: Iterable[Happening]) -> "Timeline":
-        history = list(history)
-        timeline = cls(_truth=Truth(history))
+    def __init__(self, history: Collection[Happening]) -> None:
+        self.lines: list[tuple[float, str]] = []
+        self.refutations = 0
+        self.accusations: Counter[str] = Counter()
+        """How many suspicions and failures there were; one that many nodes saw counts once."""
+        self.wrong: Counter[str] = Counter()
+        """How many of them were about healthy members."""
+        self._open_episodes: dict[tuple[str, str], Episode] = {}
+        """The episodes that may get further reports, by the kind of event and the member."""
+        self._learns_until: dict[str, float] = defaultdict(lambda: inf)
+        """Until when a new node learns of the others, which is not worth a line for each."""
+        self._truth = Truth(history)
         for happening in history:
-            timeline._read(happening)
-        for episode in timeline._open_episodes.values():
-            timeline._close(episode)
-        timeline.lines.sort()
-        return timeline
+            self._read(happening)
+        for episode in self._open_episodes.values():
+            self._close(episode)
+        self.lines.sort()
 
     def _read(self, happening: Happening) -> None:
         time, who, what, about = happening

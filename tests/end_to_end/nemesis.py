@@ -415,7 +415,7 @@ class Nemesis:
         for span in chain(*self.balancers.holdings()):
             seen.append(Happening(span.since, span.who, "takes", span.what))
             seen.append(Happening(span.until, span.who, "releases", span.what))
-        return Timeline.of(sorted([*self.history, *seen]))
+        return Timeline(sorted([*self.history, *seen]))
 
     def account(self, shares: Shares) -> tuple[Counter[str], list[Complaint]]:
         """Account for the deliveries to serfd nodes."""

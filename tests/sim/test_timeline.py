@@ -13,7 +13,7 @@ from serfd.sim.timeline import Timeline
 
 
 def timeline(*happenings: tuple[float, str, str, str]) -> Timeline:
-    return Timeline.of([Happening(0.0, "all", MET, ""), *(Happening(*one) for one in happenings)])
+    return Timeline([Happening(0.0, "all", MET, ""), *(Happening(*one) for one in happenings)])
 
 
 @pytest.mark.parametrize(

@@ -124,7 +124,7 @@ def tell(options):
     if options.save:
         Path(options.save).write_text(plan_files.as_text(plan))
     complaints = _by_kind(run, options).values()
-    lines = Timeline.of(run.fleet.history).lines
+    lines = Timeline(run.fleet.history).lines
     if options.log:
         lines += [(at, f"    {one.name}: {one.getMessage()}") for at, one in run.fleet.log]
     lines += [(at, f"FAILED: {what}") for at, what in complaints]

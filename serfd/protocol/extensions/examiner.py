@@ -119,26 +119,21 @@ class Examiner:
     def send(self, test_ping: TestPing, listener: Listener) -> None:
         """Send a ping once; a `Notify` calls `listener` with all that comes of it."""
         seq = self._awaited.open(listener, ROUND_TRIP_MAX)
+        way, to, name, size = test_ping
         # This ping names this node's advertised address, to which a member sends its ack. The ping
         # for `Way.UDP` names no sender, so its ack goes to the source of the packet.
-        ping = self.prober.ping_message(seq, test_ping.name)
-        match test_ping.way:
-            case Way.UDP:
-                ping = (
-                    self._padded(seq, test_ping.size)
-                    if test_ping.size
-                    else Ping(seq, test_ping.name)
-                )
-                self.sender.send((encode(ping),), test_ping.to)
-            case Way.UDP_ADVERTISED:
-                self.sender.send((encode(ping),), test_ping.to)
-            case Way.TCP | Way.TCP_LARGE | Way.QUESTION:
-                if test_ping.way is Way.QUESTION:
-                    ping = ping._replace(exam=_QUESTION)
-                elif test_ping.way is Way.TCP_LARGE:  # random, or compression would shrink it
-                    ping = ping._replace(exam=self.context.rng.randbytes(STREAM_PADDING))
-                purpose = StreamTest(ping, partial(self._stream_over, seq))
-                self.exchanges.test(test_ping.to, purpose, STREAM_TIMEOUT)
+        ping = self.prober.ping_message(seq, name)
+        if way is Way.UDP:
+            ping = self._padded(seq, size) if size else Ping(seq, name)
+        elif way is Way.QUESTION:
+            ping = ping._replace(exam=_QUESTION)
+        elif way is Way.TCP_LARGE:  # random, or compression would shrink it
+            ping = ping._replace(exam=self.context.rng.randbytes(STREAM_PADDING))
+        if way in (Way.UDP, Way.UDP_ADVERTISED):
+            self.sender.send((encode(ping),), to)
+        else:
+            purpose = StreamTest(ping, partial(self._stream_over, seq))
+            self.exchanges.test(to, purpose, STREAM_TIMEOUT)
 
     def echo(self, ping: Ping, source: Address, packet_size: int) -> None:
         """Answer a padded ping with an ack of the same size, unless it came compressed."""

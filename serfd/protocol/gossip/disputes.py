@@ -145,10 +145,9 @@ class Disputes:
         self._set_timer()
 
     def _set_timer(self) -> None:
-        timers = self.context.timers
         if not self._pings:
-            timers.cancel_call(self._round_due)
-        elif not timers.is_set(self._round_due):
+            self.context.timers.cancel_call(self._round_due)
+        elif not self.context.timers.is_set(self._round_due):
             self.context.call_later(self.lag.stretch(self._round_seconds), self._round_due)
 
     def _ping(self, dispute: Dispute) -> None:

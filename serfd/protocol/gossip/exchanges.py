@@ -152,11 +152,9 @@ class Exchanges:
         """Exchange state with the member at this address; `member`: its name, if it is known."""
         self._push_pull(to, PushPull(None, member=member))
 
-    def ping_over_tcp(self, probe: Probe) -> None:
+    def ping_over_tcp(self, probe: Probe, ping: Ping) -> None:
         """Ping the probed member over TCP; sets `probe.reached_by_stream` if it answers."""
         exchange = self._open(probe.peer.address, probe, until=probe.deadline)
-        local = self.table.local
-        ping = Ping(probe.seq, probe.peer.name, local.addr, local.port, local.name)
         self._write(exchange, encode(ping))
 
     def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:

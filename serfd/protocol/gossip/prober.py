@@ -39,7 +39,7 @@ NACK_PROTOCOL = 4
 
 
 class StreamPinger(Protocol):
-    def ping_over_tcp(self, probe: Probe) -> None:
+    def ping_over_tcp(self, probe: Probe, ping: Ping) -> None:
         """Ping the probed member over TCP; sets `probe.reached_by_stream`."""
 
 
@@ -145,7 +145,7 @@ class Prober:
         self.ack_missed_at = self.context.time.now
         probe.nacks_expected = self.ping_through_others(probe.seq, peer)
         if peer.protocol_max >= TCP_PING_PROTOCOL:
-            self.streams.ping_over_tcp(probe)
+            self.streams.ping_over_tcp(probe, self.ping_message(probe.seq, peer.name))
         self.context.timers.call_at(probe.deadline, self._probe_over, probe)
 
     def ping_through_others(self, seq: int, peer: Peer) -> int:

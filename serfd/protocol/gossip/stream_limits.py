@@ -44,9 +44,6 @@ class StreamPlaces:
     def __len__(self) -> int:
         return len(self._open)
 
-    def __contains__(self, stream: object) -> bool:
-        return stream in self._open
-
     def giving_way(self, host: str, now: float) -> StreamId | None:
         """Return the stream that must give way so that `host` gets a place.
 

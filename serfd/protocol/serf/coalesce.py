@@ -2,37 +2,36 @@
 
 from collections import Counter, deque
 
+from msgspec import Struct
+
 from serfd.events import Event, Member, MemberEvent, MemberEventKind, UserEvent
 
 REPLACED_MAX = 256
 """A node remembers this many user events that newer ones have replaced."""
 
 
-class CoalesceWindow:
+class CoalesceWindow(Struct, eq=False):
     """The time during which changes are held back.
 
     It ends `period` seconds after the first change, or `quiet` seconds after the last one if that
     is earlier.
     """
 
-    __slots__ = ("_latest_end", "_period", "_quiet", "due")
-
-    def __init__(self, period: float, quiet: float) -> None:
-        self._period = period
-        self._quiet = quiet
-        self._latest_end: float | None = None
-        self.due: float | None = None
-        """When the window ends; monotonic seconds, None while nothing is held back."""
+    period: float
+    quiet: float
+    latest_end: float | None = None
+    due: float | None = None
+    """When the window ends; monotonic seconds, None while nothing is held back."""
 
     def extend(self, now: float) -> None:
         """Hold back a change: open the window, or move its end."""
-        if self._latest_end is None:
-            self._latest_end = now + self._period
-        self.due = min(self._latest_end, now + self._quiet)
+        if self.latest_end is None:
+            self.latest_end = now + self.period
+        self.due = min(self.latest_end, now + self.quiet)
 
     def close(self) -> None:
         """Nothing is held back any more."""
-        self._latest_end = self.due = None
+        self.latest_end = self.due = None
 
 
 class UserCoalescer:

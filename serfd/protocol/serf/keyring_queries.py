@@ -220,9 +220,9 @@ class KeyringQueries:
         while self._queued_commands:
             command, query, key = self._queued_commands[0]
             alive = {record.peer.name for record in self.members if record.status is Status.ALIVE}
-            change = KeyChange(query, key, len(alive), self._report, is_awaited=alive.__contains__)
+            change = KeyChange(len(alive), self._report, is_awaited=alive.__contains__)
             try:
-                self.sender.ask(change.query, encode(KeyRequest(change.key)), QueryParams(), change)
+                self.sender.ask(query, encode(KeyRequest(key)), QueryParams(), change)
             except CommandError as error:
                 self.context.finish(command, error)
                 self._queued_commands.popleft()

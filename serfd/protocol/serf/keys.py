@@ -126,8 +126,6 @@ def truncated(response: KeyResponse, empty: QueryResponse, limit: int) -> QueryR
 class KeyChange:
     """Counts the answers to one key query of this node; it is the query's `Asker`."""
 
-    query: str
-    key: bytes
     nodes: int
     """How many members are alive, each of which should answer."""
     report: Callable[[KeyResult], None]

@@ -93,11 +93,7 @@ class Membership:
         self.members.updated(record.peer.name)
         self.context.metrics.count("serf.member.update")
         self.context.log.member("update", "EventMemberUpdate: %s", record.peer.name)
-        self._emit(MemberEventKind.UPDATE, record, before)
-
-    def services_arrived(self, record: MemberRecord, before: Member) -> None:
-        """A member has got the services that it announced earlier."""
-        self._emit(MemberEventKind.UPDATE, record, before)
+        self.emit(MemberEventKind.UPDATE, record, before)
 
     def gone(self, peer: Peer) -> None:
         """A member failed or left."""
@@ -113,7 +109,7 @@ class Membership:
             metric = "serf.member.failed"
         self.context.metrics.count(metric)
         self.context.log.member(what, "%s: %s %s", what, peer.name, ip_text(record.peer.addr))
-        self._emit(kind, record)
+        self.emit(kind, record)
         self.listener.member_is_gone(record, kind)
 
     # Intents.
@@ -141,7 +137,7 @@ class Membership:
                 self.context.log.member(
                     "forced", "EventMemberLeave (forced): %s %s", intent.node, ip
                 )
-                self._emit(decision.event, record)
+                self.emit(decision.event, record)
             if decision.spread and intent.prune:
                 self._prune(record, intent.ltime)
         return decision.spread
@@ -216,7 +212,7 @@ class Membership:
     def _forgotten(self, record: MemberRecord, what: str) -> None:
         self.listener.member_forgotten(record)
         self.context.log.member(what, "%s: %s", what, record.peer.name)
-        self._emit(MemberEventKind.REAP, record)
+        self.emit(MemberEventKind.REAP, record)
 
     def _report_joins(self, records: Sequence[MemberRecord]) -> None:
         """Tell the listener, the log and the owner that these members have joined.
@@ -234,7 +230,8 @@ class Membership:
             MemberEvent(MemberEventKind.JOIN, tuple(map(MemberRecord.snapshot, records)))
         )
 
-    def _emit(self, kind: MemberEventKind, record: MemberRecord, old: Member | None = None) -> None:
+    def emit(self, kind: MemberEventKind, record: MemberRecord, old: Member | None = None) -> None:
+        """Emit an event about one member; `old`: how it was before an update."""
         self._emit_event(MemberEvent(kind, (record.snapshot(),), () if old is None else (old,)))
 
     def _emit_event(self, event: MemberEvent) -> None:

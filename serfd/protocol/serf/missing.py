@@ -460,10 +460,9 @@ class MissingMembers:
         return names
 
     def _leave_rows(self, now: float) -> list[LeaveRow]:
-        leaves = self._leaves.items()
         return [
             LeaveRow(as_bytes(name), leave.ltime, max(0.0, now - leave.at))
-            for name, leave in leaves
+            for name, leave in self._leaves.items()
         ]
 
     def _next_ltime_of(self, record: MemberRecord) -> int:

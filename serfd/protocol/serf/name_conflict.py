@@ -101,13 +101,14 @@ class ConflictVote:
         log = self.context.log
         # A host is in favour if at least half of its members are.
         in_favour = sum(2 * sum(votes) >= len(votes) for votes in self._votes_by_host.values())
-        votes = (in_favour, len(self._votes_by_host))
-        if not self._votes_by_host:
+        hosts = len(self._votes_by_host)
+        votes = (in_favour, hosts)
+        if not hosts:
             # In Serf two lone nodes both exit; here a stranger's claim alone is not enough.
             log.error("Name conflict query got no answers; keeping the name")
-        elif 2 * in_favour > len(self._votes_by_host):
+        elif 2 * in_favour > hosts:
             log.info("majority in name conflict resolution [%d / %d]", *votes)
-        elif 2 * in_favour == len(self._votes_by_host):
+        elif 2 * in_favour == hosts:
             log.error("tie in name conflict resolution, keeping the name [%d / %d]", *votes)
         else:
             log.warning("minority in name conflict resolution, quitting [%d / %d]", *votes)

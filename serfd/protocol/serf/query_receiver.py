@@ -249,20 +249,19 @@ class QueryReceiver:
             return
         to = socket_address(message.addr, message.port)
         asker = self.members.get(message.source_node)
-        if asker is None or asker.peer.address != to:
-            if not self._stranger_rate.take(self.context.time.now):
-                self.context.log.warn_limited(
-                    "stranger",
-                    "Not answering query %s of %s: %s is not its address as a member",
-                    shown(message.name),
-                    shown(message.source_node),
-                    to,
-                )
-                return
-            self.memberlist.sender.send_user(encoded, to)
-            return  # Members do not relay to strangers.
+        is_stranger = asker is None or asker.peer.address != to
+        if is_stranger and not self._stranger_rate.take(self.context.time.now):
+            self.context.log.warn_limited(
+                "stranger",
+                "Not answering query %s of %s: %s is not its address as a member",
+                shown(message.name),
+                shown(message.source_node),
+                to,
+            )
+            return
         self.memberlist.sender.send_user(encoded, to)
-        if again:
+        # Members do not relay to strangers.
+        if is_stranger or again:
             return
         heard.sent.append(encoded)
         # As in Serf, nothing is relayed if there are fewer other members than relays requested.

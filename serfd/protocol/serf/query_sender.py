@@ -171,7 +171,7 @@ class QuerySender:
                 "answer", "query answered by %s, which is not a member", shown(message.sender)
             )
             return
-        if asked.own_address_only and member.peer.address.host != source.host:
+        if asked.params.own_address_only and member.peer.address.host != source.host:
             self.context.log.warn_limited(
                 "address", "Ignoring an answer of %s from %s", shown(message.sender), source
             )

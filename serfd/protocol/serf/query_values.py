@@ -123,10 +123,7 @@ def check_size(message: QueryMessage) -> None:
 class OpenQuery:
     """A query that this node has asked, and which members have answered it (spec/serf 11.7)."""
 
-    __slots__ = (
-        "_acks", "_acks_suffice", "_awaited", "_responses", "_wait_all",
-        "_wants_ack", "asked_again", "id", "own_address_only",
-    )  # fmt: skip
+    __slots__ = ("_acks", "_acks_suffice", "_awaited", "_responses", "asked_again", "id", "params")
 
     def __init__(
         self,
@@ -141,11 +138,9 @@ class OpenQuery:
         `acks_suffice`: members only acknowledge this query, they never respond.
         """
         self.id = number
-        self._wants_ack = params.want_ack
+        self.params = params
         self._acks_suffice = acks_suffice and params.want_ack
         self._awaited = audience
-        self._wait_all = params.wait_all
-        self.own_address_only = params.own_address_only
         self._acks: set[str] = set()
         self._responses: set[str] = set()
         self.asked_again = 0
@@ -163,16 +158,16 @@ class OpenQuery:
     @property
     def is_answered(self) -> bool:
         """Whether all members that match have answered, so that no more answers can arrive."""
-        if self._wait_all or not self._awaited:
+        if self.params.wait_all or not self._awaited:
             return False
         done = self._acks_suffice or self._awaited <= self._responses
-        return done and (not self._wants_ack or self._awaited <= self._acks)
+        return done and (not self.params.want_ack or self._awaited <= self._acks)
 
     @property
     def missing(self) -> list[str]:
         """The members whose answer or acknowledgement is missing, in alphabetical order."""
         missing = set() if self._acks_suffice else self._awaited - self._responses
-        if self._wants_ack:
+        if self.params.want_ack:
             missing |= self._awaited - self._acks
         return sorted(missing)
 

@@ -67,13 +67,10 @@ class Search:
         """How many members are looked for."""
         return len(self._members.failed) + len(self._lost)
 
-    def member_failed(self) -> None:
-        self._plan_pings()
-
     def seek(self, name: str, address: Address) -> None:
         """Look for a member that is not listed, until it is seen or leaves."""
         self._lost.renew(name, address)
-        self._plan_pings()
+        self.plan_pings()
 
     def settled(self, name: str) -> None:
         """A member is alive, left or was forced to leave: it is no longer looked for."""
@@ -158,9 +155,10 @@ class Search:
             if count := min(limit, len(names), int(self._share(len(names)) + rng.random())):
                 chosen += rng.sample(list(names), count)
         self._memberlist.contact.ping_absent(self._with_vacant_addresses(chosen), self._acked)
-        self._plan_pings()
+        self.plan_pings()
 
-    def _plan_pings(self) -> None:
+    def plan_pings(self) -> None:
+        """Set the timer for the next round of pings, if a member is looked for."""
         if (
             self.sought
             and not self._is_stopped

@@ -437,7 +437,7 @@ class SerfLayer:
                 self.memberlist.watcher.member_failed(name)
             if self.snapshot is not None:
                 self.snapshot.failed(name)
-            self.search.member_failed()
+            self.search.plan_pings()
         self.query_sender.member_gone(name)
         self.services.give_up(name)
         self.signs.forget(name)

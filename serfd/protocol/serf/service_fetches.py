@@ -6,6 +6,7 @@ fetches, such as Serf's, merely acks. `FetchSources` chooses whom to ask.
 """
 
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Protocol
@@ -73,39 +74,37 @@ class _Try(Struct, eq=False):
     overdue_on_lan_at: float
 
 
+@dataclass(eq=False, repr=False)
 class ServiceFetches:
     """Asks for wanted definitions until they arrive or no member has them any longer.
 
     A try that is overdue makes room for the next one, but stays open until `tcp_timeout`.
     """
 
-    def __init__(
-        self,
-        context: Context,
-        config: GossipConfig,
-        memberlist: Memberlist,
-        listener: FetchListener,
-    ) -> None:
-        self._context = context
-        self._config = config
-        self._memberlist = memberlist
-        self._listener = listener
+    context: Context
+    config: GossipConfig
+    memberlist: Memberlist
+    listener: FetchListener
+
+    def __post_init__(self) -> None:
         self._wants: dict[bytes, _Want] = {}
         self._next_tries: Timers[bytes] = Timers()
         """When to ask for each digest; those being asked for are missing."""
         self._awaited_tries: Timers[_Try] = Timers()
         """When each becomes overdue."""
         self._overdue_tries: set[_Try] = set()
-        self._sources = FetchSources(context, memberlist.table)
-        interval = config.gossip_interval
+        self._sources = FetchSources(self.context, self.memberlist.table)
+        interval = self.config.gossip_interval
         self._while_spreading = Backoff(first=interval / 10, longest=min(interval / 2, PAUSE_MAX))
         """The pauses of the first tries, in which other members may get the definitions."""
         self._when_overdue = Backoff(first=interval, longest=PAUSE_MAX)
         self._fruitless = Bucket(FRUITLESS_RATE, FRUITLESS_RATE)
         self._next_fetch_allowed_at = -inf
-        context.sizes.add("fetches", self._awaited_tries, FETCHES_MAX)
-        context.sizes.add("late fetches", self._overdue_tries, LATE_MAX + 2 * FETCHES_MAX)
-        context.sizes.add("wanted definitions", self._wants, lambda: len(memberlist.table))
+        self.context.sizes.add("fetches", self._awaited_tries, FETCHES_MAX)
+        self.context.sizes.add("late fetches", self._overdue_tries, LATE_MAX + 2 * FETCHES_MAX)
+        self.context.sizes.add(
+            "wanted definitions", self._wants, lambda: len(self.memberlist.table)
+        )
 
     def want(self, digest: bytes, publisher: Peer) -> None:
         """Fetch the definitions that a member announces."""
@@ -120,7 +119,7 @@ class ServiceFetches:
         # easier to reach than the others, so it goes first, and the tries begin anew at once.
         want.publishers = {publisher.name: publisher} | want.publishers
         want.tries = 0
-        self._next_tries.set(digest, self._context.time.now)
+        self._next_tries.set(digest, self.context.time.now)
         self._schedule()
 
     def cancel(self, digest: bytes, name: str) -> None:
@@ -140,7 +139,7 @@ class ServiceFetches:
                 # A new object, so that the end of a fetch that still hangs does not count.
                 self._wants[digest] = _Want(tried.publishers)
                 publishers += tried.publishers
-                self._next_tries.set(digest, self._context.time.now)
+                self._next_tries.set(digest, self.context.time.now)
         self._schedule()
         return publishers
 
@@ -154,7 +153,7 @@ class ServiceFetches:
 
     def _due(self) -> None:
         """Stop waiting for the tries that are overdue, and start a fetch if one is due."""
-        now = self._context.time.now
+        now = self.context.time.now
         while (tried := self._awaited_tries.pop_due(now)) is not None:
             overdue_at = self._overdue_at(tried)
             if overdue_at > now:  # the link has become slower
@@ -177,12 +176,12 @@ class ServiceFetches:
         overdue_at = self._awaited_tries.earliest
         due = min(self._next_start(), inf if overdue_at is None else overdue_at)
         if due < inf:
-            self._context.timers.call_at(max(self._context.time.now, due), self._due)
+            self.context.timers.call_at(max(self.context.time.now, due), self._due)
 
     def _start(self) -> None:
         """Start a fetch. Its first digest decides who is asked; the others ride along."""
-        now = self._context.time.now
-        config = self._config
+        now = self.context.time.now
+        config = self.config
         batch: dict[bytes, _Want] = {}
         while len(batch) < BATCH and (digest := self._next_tries.pop_due(now)):
             batch[digest] = self._wants[digest]
@@ -191,9 +190,9 @@ class ServiceFetches:
         if first.tries and source is first.publisher:
             # In a large cluster, this node has probably never probed the publisher. A measured
             # round trip gives a distant one enough time.
-            self._memberlist.measure_round_trip(source)
+            self.memberlist.measure_round_trip(source)
         bases = {
-            digest: self._listener.base_of(want.publisher.name) or (NO_BASE, b"")
+            digest: self.listener.base_of(want.publisher.name) or (NO_BASE, b"")
             for digest, want in batch.items()
         }
         # Each try gets one probe interval more than the one before, up to `tcp_timeout`.
@@ -205,13 +204,13 @@ class ServiceFetches:
         if len(self._overdue_tries) < LATE_MAX:
             timeout = max(timeout, config.tcp_timeout)
         request = encode_request({digest: base for digest, (base, _) in bases.items()})
-        self._memberlist.exchanges.fetch(
+        self.memberlist.exchanges.fetch(
             source.address, Fetch(request, partial(self._over, tried)), timeout
         )
 
     def allowance(self, member: str) -> float:
         """Return the seconds by which a fetch from a member may take longer than on a LAN."""
-        return 2 * self._memberlist.pacing.allowance(member)  # TCP connects, and then asks
+        return 2 * self.memberlist.pacing.allowance(member)  # TCP connects, and then asks
 
     def _overdue_at(self, tried: _Try) -> float:
         return tried.overdue_on_lan_at + self.allowance(tried.source.name)
@@ -225,7 +224,7 @@ class ServiceFetches:
                 want = self._wants.get(digest) if digest in tried.batch else None
                 if want is not None:
                     self._take(digest, want, definitions)
-                    self._listener.fetch_ended(want.publishers)
+                    self.listener.fetch_ended(want.publishers)
         else:
             self._awaited_tries.cancel(tried)
             self._conclude(tried, found, is_acked=fetch.is_acked)
@@ -233,7 +232,7 @@ class ServiceFetches:
 
     def _conclude(self, tried: _Try, found: dict[bytes, bytes] | None, *, is_acked: bool) -> None:
         """Take what a try has brought in time, and plan the next try for the rest."""
-        now = self._context.time.now
+        now = self.context.time.now
         wanted_before = len(self._wants)
         for position, (digest, want) in enumerate(tried.batch.items()):
             # It was cancelled, has arrived or was started over while this try ran.
@@ -255,18 +254,18 @@ class ServiceFetches:
                 self._next_tries.set(digest, now)
             else:
                 self._count_failed_try(digest, want)
-            self._listener.fetch_ended(want.publishers)
+            self.listener.fetch_ended(want.publishers)
         if len(self._wants) == wanted_before:
             self._fruitless.charge(now, 1)
             self._next_fetch_allowed_at = now + self._fruitless.missing(now) / FRUITLESS_RATE
 
     def _take(self, digest: bytes, want: _Want, definitions: bytes) -> None:
-        if self._listener.definitions_arrived(digest, definitions, want.publisher.name):
+        if self.listener.definitions_arrived(digest, definitions, want.publisher.name):
             del self._wants[digest]
             self._next_tries.cancel(digest)
         else:
             # The catalog is full, and asking again soon would not help.
-            self._next_tries.set(digest, self._context.time.now + PAUSE_MAX)
+            self._next_tries.set(digest, self.context.time.now + PAUSE_MAX)
 
     def _read(
         self, source: Address, fetch: Fetch, bases: Mapping[bytes, bytes]
@@ -275,7 +274,7 @@ class ServiceFetches:
             try:
                 found = decode_answer(fetch.answer, bases)
             except WireError as error:
-                self._memberlist.symptoms.drop("message", source, error)
+                self.memberlist.symptoms.drop("message", source, error)
             else:
                 self._sources.answered(source)
                 return found
@@ -291,4 +290,4 @@ class ServiceFetches:
             pause = self._while_spreading.pause(want.tries)
         else:
             pause = self._when_overdue.pause(want.tries - PUBLISHER_AFTER)
-        self._next_tries.set(digest, self._context.time.now + pause)
+        self._next_tries.set(digest, self.context.time.now + pause)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from serfd.base.problems import NodeProblem
 from serfd.base.text import shown
 from serfd.config.settings import GossipConfig
-from serfd.events import HEALTHS, SERVICES_TAG, Service
+from serfd.events import HEALTHS, SERVICES_TAG, MemberEventKind, Service
 from serfd.protocol.context import Context
 from serfd.protocol.formats import unknown_from_members
 from serfd.protocol.gossip.memberlist import Memberlist
@@ -274,7 +274,7 @@ class Services:
                 self.give_up(name)
             self.follow(record)
             if record.services != before.services:
-                self.membership.services_arrived(record, before)
+                self.membership.emit(MemberEventKind.UPDATE, record, before)
         if self._to_review:
             self.context.call_later(SLICE_GAP, self._review)
 

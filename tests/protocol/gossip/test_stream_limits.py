@@ -37,7 +37,7 @@ def test_one_host_gets_most_places_but_not_all() -> None:
         assert places.take(number, "a", 0.0) is None
     assert places.take(1000, "a", 0.0) == "limit of 384 per source reached"
     assert places.take(1001, "b", 0.0) is None
-    assert (len(places), 1000 in places, 1001 in places) == (385, False, True)
+    assert (len(places), 1000 in places._open, 1001 in places._open) == (385, False, True)
 
 
 def test_when_all_places_are_taken_the_stream_that_is_silent_for_longest_gives_way() -> None:

@@ -98,7 +98,7 @@ def test_a_long_list_is_truncated_to_what_fits(count: int, listed: int) -> None:
 
 def test_the_answers_of_all_are_counted() -> None:
     results: list[KeyResult] = []
-    change = KeyChange(LIST, b"", 4, results.append)
+    change = KeyChange(4, results.append)
     good = KeyResponse(result=True, message="", keys=[base64_of(A)], primary_key=base64_of(A))
     bad = KeyResponse(result=False, message="no", keys=[], primary_key="")
     for sender, payload in (
@@ -119,7 +119,7 @@ def test_the_answers_of_all_are_counted() -> None:
 
 def test_missing_answers_are_an_error() -> None:
     results: list[KeyResult] = []
-    change = KeyChange(LIST, b"", 2, results.append)
+    change = KeyChange(2, results.append)
     change.over(QueryDone(0, 0, 2))
     assert results[0].error == "0/2 nodes reported success"
 

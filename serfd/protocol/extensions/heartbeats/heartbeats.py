@@ -6,6 +6,7 @@ Heartbeats cost half the packets of pings with acks; `watcher` has the other sid
 
 import math
 from collections import deque
+from dataclasses import KW_ONLY, dataclass
 from itertools import count
 
 from serfd.base.bounded import BoundedMap
@@ -65,31 +66,27 @@ class _Volunteer(Place):
     """Empty if it gets no heartbeats."""
 
 
+@dataclass(eq=False, repr=False)
 class Heartbeats:
     """This node's watchers and reserves."""
 
-    def __init__(
-        self,
-        context: Context,
-        table: MemberTable,
-        *,
-        sender: Sender,
-        losses: Losses,
-        zone: str,
-    ) -> None:
-        self._context = context
-        self._table = table
-        self._watch_sender = WatchSender(sender, table.local.name)
-        self._sender = sender
-        self._losses = losses
-        self._here = Place(table.local, zone, round_trip=0.0)
+    context: Context
+    table: MemberTable
+    _: KW_ONLY
+    sender: Sender
+    losses: Losses
+    zone: str
+
+    def __post_init__(self) -> None:
+        self._watch_sender = WatchSender(self.sender, self.table.local.name)
+        self._here = Place(self.table.local, self.zone, round_trip=0.0)
         self.fail_after = 0.0
         self.watchers: list[Peer] = []
         self._volunteers: dict[Peer, _Volunteer] = {}
-        self._invited: BoundedMap[Peer, float] = context.sizes.mapping(
+        self._invited: BoundedMap[Peer, float] = self.context.sizes.mapping(
             "invited members", INVITED_MAX
         )
-        self._failed: BoundedMap[Peer, None] = context.sizes.mapping(
+        self._failed: BoundedMap[Peer, None] = self.context.sizes.mapping(
             "failed watchers and reserves", VOLUNTEERS_MAX
         )
         self._successor: Peer | None = None
@@ -109,11 +106,11 @@ class Heartbeats:
         """Have this node declared failed within that many seconds of silence."""
         self.fail_after = fail_after
         self._logged_fallback = self.fallback
-        self._context.call_later(0.0, self._due)
+        self.context.call_later(0.0, self._due)
 
     def stop(self) -> None:
         """This process ends on purpose, so its silence will not be a failure."""
-        self._context.timers.cancel_call(self._due)
+        self.context.timers.cancel_call(self._due)
         replaced = [peer for peer in self._replaced if peer.is_present]
         for peer in [*self._volunteers, *replaced] * FAREWELLS:
             self._watch_sender.send(_FAREWELL, peer)
@@ -125,7 +122,7 @@ class Heartbeats:
     @property
     def is_flapping(self) -> bool:
         """Whether this node lacks watchers because they refuse one that fails so often."""
-        return len(self.watchers) < WATCHERS_MIN and self._context.time.now < self._refused_until
+        return len(self.watchers) < WATCHERS_MIN and self.context.time.now < self._refused_until
 
     @property
     def fallback(self) -> str:
@@ -142,9 +139,9 @@ class Heartbeats:
 
     def _due(self) -> None:
         """Send the heartbeats, and replace watchers and reserves that are gone."""
-        self._context.call_later(INTERVAL * self.fail_after, self._due)
+        self.context.call_later(INTERVAL * self.fail_after, self._due)
         self._beats += 1
-        if self._table.version != self._table_version:
+        if self.table.version != self._table_version:
             self._follow_members()
         if self._must_choose:
             self._choose_watchers()
@@ -159,13 +156,13 @@ class Heartbeats:
         if fallback != self._logged_fallback:
             self._logged_fallback = fallback
             if fallback:
-                self._context.log.warning("%s", self.warning)
+                self.context.log.warning("%s", self.warning)
             else:
-                self._context.log.info("fail_after is in effect")
+                self.context.log.info("fail_after is in effect")
 
     def offered(self, peer: Peer, offer: Offer) -> None:
         """A member is able to watch this node, or refuses to."""
-        now = self._context.time.now
+        now = self.context.time.now
         volunteer = self._volunteers.get(peer)
         invited_at = self._invited.pop(peer, None)
         # Nobody has asked for this offer, or its invitation was forgotten.
@@ -223,7 +220,7 @@ class Heartbeats:
         # The offer answers a request, so it measures the round trip. The shortest one counts,
         # because the first request may have been lost.
         if volunteer.unanswered_requests:
-            took = self._context.time.now - volunteer.first_asked_at
+            took = self.context.time.now - volunteer.first_asked_at
             self._must_choose |= took < volunteer.round_trip - ROUND_TRIP_NOISE / 2
             volunteer.round_trip = min(volunteer.round_trip, took)
         self._must_choose |= volunteer.zone != offer.zone
@@ -243,16 +240,16 @@ class Heartbeats:
 
     def _follow_members(self) -> None:
         """Drop the volunteers that are gone, and invite more if the cluster has changed enough."""
-        self._table_version = self._table.version
+        self._table_version = self.table.version
         for peer in [peer for peer in self._volunteers if not peer.is_present]:
             self._failed[peer] = None
             self._drop(peer)
-        is_wave = self._context.time.now < self._losses.wave_at + WAVE_PAUSE * self.fail_after
+        is_wave = self.context.time.now < self.losses.wave_at + WAVE_PAUSE * self.fail_after
         if is_wave and len(self.watchers) == WATCHERS:
             # All survivors would invite at once, while they are busiest and many invited are dead.
             self._table_version = -1  # to look again at the next heartbeat
             return
-        change = abs(self._table.present - self._size_when_inviting)
+        change = abs(self.table.present - self._size_when_inviting)
         # With all its watchers, this node invites only after a large change; else after any.
         if change > GROWTH * self._size_when_inviting or (change and len(self.watchers) < WATCHERS):
             self._invite_many()
@@ -270,7 +267,7 @@ class Heartbeats:
             peer
             for peer, volunteer in volunteers.items()
             if volunteer.round_trip > ROUND_TRIP_SHARE * self.fail_after
-            or self._losses.flapping_for(peer.name)
+            or self.losses.flapping_for(peer.name)
         }
         places = [volunteers[peer] for peer in order]
         return spread(self._here, places, number, last_resort=unreliable)
@@ -302,7 +299,7 @@ class Heartbeats:
         for peer, volunteer in self._volunteers.items():
             if self._beats < volunteer.ask_at_beat:
                 if volunteer.encoded_heartbeat:
-                    self._sender.send((volunteer.encoded_heartbeat,), peer.address)
+                    self.sender.send((volunteer.encoded_heartbeat,), peer.address)
             elif volunteer.unanswered_requests < UNANSWERED_MAX:
                 self._ask_for_offer(volunteer)
             else:
@@ -314,7 +311,7 @@ class Heartbeats:
     def _ask_for_offer(self, volunteer: _Volunteer) -> None:
         """Ask a volunteer to renew its offer, in a heartbeat or in a reminder."""
         if not volunteer.unanswered_requests:
-            volunteer.first_asked_at = self._context.time.now
+            volunteer.first_asked_at = self.context.time.now
         volunteer.unanswered_requests += 1
         if volunteer.encoded_heartbeat:
             beat = self._heartbeat(volunteer.peer, wants_offer=True)
@@ -355,7 +352,7 @@ class Heartbeats:
         # for more volunteers, the others have mostly declined, perhaps because they run Serf; then
         # a single draw is enough.
         candidates = VOLUNTEERS_MAX + 1 if len(self._volunteers) >= VOLUNTEERS_MAX else 1
-        for peer in self._table.choose_alive(candidates, self._context.rng):
+        for peer in self.table.choose_alive(candidates, self.context.rng):
             if peer not in self._volunteers:
                 self._successor = peer
                 self._send_invitation(peer)
@@ -370,21 +367,21 @@ class Heartbeats:
         peer, _ = self._failed.popitem(last=False)
         if peer.is_present:
             self._send_invitation(peer)
-        elif peer.state is State.DEAD and self._context.time.now < peer.changed_at + CALL_TIME:
+        elif peer.state is State.DEAD and self.context.time.now < peer.changed_at + CALL_TIME:
             # It goes to the back of the queue. The call is a farewell, which asks for nothing.
             self._failed[peer] = None
             self._watch_sender.send(_FAREWELL, peer)
 
     def _invite_many(self) -> None:
-        self._size_when_inviting = self._table.present
+        self._size_when_inviting = self.table.present
         self._fruitless_invitations += 1
         self._invite_at_beat = self._beats + int(
             INVITATION_BEATS.pause(self._fruitless_invitations)
         )
-        for peer in self._table.choose_alive(INVITED_MAX, self._context.rng):
+        for peer in self.table.choose_alive(INVITED_MAX, self.context.rng):
             self._send_invitation(peer)
 
     def _send_invitation(self, peer: Peer) -> None:
         if peer not in self._volunteers:
-            self._invited.renew(peer, self._context.time.now)
+            self._invited.renew(peer, self.context.time.now)
             self._watch_sender.send(_INVITATION, peer)
