@@ -1,15 +1,14 @@
 """`DeliveryOptions`: applies the options that change how a plugin gets its events.
 
-This is the only way into `durable/`, `once/`, `resync/` and `dead_letters/`, and it imports a
-folder only when it is needed. Without a `state_dir`, plugins get a plain `Mailbox`.
+With `Journals`, this is the only way into `durable/`, `once/`, `resync/` and `dead_letters/`.
+They import a folder only when it is needed.
 """
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
-from functools import partial
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred, gatherResults, succeed
+from twisted.internet.defer import Deferred, gatherResults
 
 from serfd.agent.agent import Agent
 from serfd.agent.last_run import LastRun
@@ -21,20 +20,17 @@ from serfd.plugin_host.delivery.keeping import handles_user_events, has_stand_in
 from serfd.plugin_host.delivery.logbook import Logbook, id_of
 from serfd.plugin_host.delivery.runner import PluginRunner
 from serfd.plugin_host.delivery.script_runs import left_runs
+from serfd.plugin_host.hook_calls import MEMBER_HOOKS
+from serfd.plugin_host.journals import Journals
 from serfd.plugin_host.loading.building import LoadedPlugin
 
 if TYPE_CHECKING:
     from serfd.plugin_host.dead_letters.command import DeliveriesCommand
-    from serfd.plugin_host.durable.mailbox import DurableMailbox
-    from serfd.plugin_host.journals import Journals
     from serfd.plugin_host.once.gate import Gate
     from serfd.plugin_host.resync.resync import Resync
 
 MISSED = "not run: it was sent while serfd was down, during a reboot or a long outage"
 PERHAPS_MISSED = "not repeated: serfd could not write to its disk whether it has run"
-_RESYNC_HOOKS = frozenset(
-    {"member_join", "member_leave", "member_failed", "member_update", "member_reap"}
-)
 
 log = logging.getLogger("serfd.hooks.host")
 
@@ -47,14 +43,12 @@ class DeliveryOptions:
         agent: Agent,
         journal: Callable[[LoadedPlugin], Journal] | None,
         last_run: LastRun | None,
-        has_started: Callable[[], bool],
     ) -> None:
-        """`has_started` returns whether the daemon has begun to start its plugins."""
         self._agent = agent
-        self._open_journal = journal
-        self._has_started = has_started
         self._last_run = last_run or LastRun(agent, Config())
-        self._journals: Journals | None = None
+        self.journals = Journals(agent, journal, self._last_run)
+        self.has_started = False
+        """Whether the daemon has begun to start its plugins."""
         self._handlers: dict[str, tuple[Deliveries, bool]] = {}
         """The plugins that handle user events, each with whether other members stand in for it."""
         agent.event_intake.follow_outage(missed=self._list_missed, lost=self._report_lost)
@@ -70,8 +64,7 @@ class DeliveryOptions:
         Raises ConfigError if the journal of a durable plugin cannot be opened.
         """
         mailbox = self._new_mailbox(plugin) if old is None else old.deliveries.hand_over()
-        if self._journals is not None:
-            self._journals.configure(plugin)
+        self.journals.configure(plugin)
         return mailbox
 
     def command_for(self, runner: PluginRunner) -> "DeliveriesCommand":
@@ -92,17 +85,9 @@ class DeliveryOptions:
         self._handlers.pop(plugin.name, None)
         if handles_user_events(plugin):
             self._handlers[plugin.name] = deliveries, has_stand_ins(plugin)
-        if (stored := self._stored_mailbox(plugin.name)) is not None:
+        if (stored := self.journals.mailboxes.get(plugin.name)) is not None:
             stored.has_handler = lambda event: not deliveries.has_no_handler(event)
         return deliveries
-
-    def crowded(self) -> list[str]:
-        """Return the plugins whose stored user events take half of their room."""
-        return [] if self._journals is None else self._journals.crowded()
-
-    def storing(self) -> list[Deferred[str]]:
-        """Return a Deferred for each journal with unwritten changes, which fires after them."""
-        return [] if self._journals is None else self._journals.storing()
 
     def forget_losses(self) -> None:
         """End the notes about lost events, because an operator has asked for a reload."""
@@ -114,8 +99,7 @@ class DeliveryOptions:
         names = {plugin.name for plugin in loaded}
         for name in self._handlers.keys() - names:
             del self._handlers[name]
-        if self._journals is not None:
-            self._journals.keep_only(names)
+        self.journals.keep_only(names)
         for name in self._gates.keys() - {plugin.name for plugin in loaded if plugin.options.once}:
             self._gates.pop(name).close()
         # After its hook has failed, a member lets the others go first. The reload may have fixed
@@ -123,10 +107,9 @@ class DeliveryOptions:
         for gate in self._gates.values():
             gate.standing.forgive()
 
-    def keep_events(self, plugins: Iterable[LoadedPlugin]) -> None:
+    def keep_events(self, plugins: Collection[str]) -> None:
         """Before these plugins stop with the daemon, let their mailboxes go on storing events."""
-        if self._journals is not None:
-            self._journals.outlast([plugin.name for plugin in plugins])
+        self.journals.outlast(plugins)
         self._agent.subscribe(self._count_during_stop)
 
     async def stop(self) -> None:
@@ -134,42 +117,30 @@ class DeliveryOptions:
         written = [gate.stop() for gate in self._gates.values()]
         await gatherResults(written + [resync.stop() for resync in self.resyncs.values()])
 
-    def close(self, plugins: Iterable[LoadedPlugin]) -> Deferred[Any]:
+    def close(self) -> Deferred[Any]:
         """End `keep_events` when the node has stopped, and log what the other plugins miss."""
         # Events that are still being coalesced are missed too.
         if missed := self._user_events_during_stop + self._agent.event_intake.held_count:
-            for plugin in plugins:
-                stored = self._stored_mailbox(plugin.name)
-                if handles_user_events(plugin) and (stored is None or not stored.is_stored):
+            for name in self._handlers:
+                stored = self.journals.mailboxes.get(name)
+                if stored is None or not stored.is_stored:
                     line = "plugin %s: stores no events, and misses %d user events during the stop"
-                    log.info(line, plugin.name, missed)
-        return succeed(None) if self._journals is None else self._journals.close()
+                    log.info(line, name, missed)
+        return self.journals.close()
 
     def _count_during_stop(self, event: Event) -> None:
         if isinstance(event, UserEvent):
             self._user_events_during_stop += 1
 
-    def _stored_mailbox(self, name: str) -> "DurableMailbox | None":
-        return None if self._journals is None else self._journals.get(name)
-
     def _new_mailbox(self, plugin: LoadedPlugin) -> Mailbox:
         """Return the mailbox of a plugin that replaces none, and give the plugin a logbook."""
         agent = self._agent
         name = plugin.name
-        gauge = partial(agent.metrics.gauge, f"plugin.waiting.{name}")
-        is_first = name not in self.logbooks
         book = self.logbooks.get(name) or Logbook(agent.wall_clock, agent.reactor.seconds)
         book.mailbox_replaced()
+        mailbox = self.journals.open(plugin, book)
         state_root = plugin.agent._state_root
-        mailbox: Mailbox
-        if state_root is None or self._open_journal is None:
-            mailbox = Mailbox(size_changed=gauge)
-        else:
-            from serfd.plugin_host.journals import Journals
-
-            self._journals = self._journals or Journals(agent, self._open_journal, self._last_run)
-            mailbox = self._journals.open(plugin, state_root / name, book, gauge)
-        if is_first and state_root is not None:
+        if name not in self.logbooks and state_root is not None:
             book.runs += left_runs(state_root / name, mailbox, id_of, agent.wall_clock())
         self.logbooks[name] = book
         return mailbox
@@ -178,7 +149,7 @@ class DeliveryOptions:
         """List the events that were sent during a reboot or a long outage, which do not run."""
         why = PERHAPS_MISSED if self._last_run.was_behind else MISSED
         for name, (deliveries, is_shared) in self._handlers.items():
-            stored = self._stored_mailbox(name)
+            stored = self.journals.mailboxes.get(name)
             # An event for chosen members may have been for this one alone.
             owed = [event for event in events if event.envelope or not is_shared]
             missed = [event for event in owed if stored is None or not stored.had(event)]
@@ -200,7 +171,7 @@ class DeliveryOptions:
         if name not in self._gates:
             state_dir = parts.plugin.agent._state_root
             self._gates[name] = Gate(
-                self._agent, name, state_dir, parts.mailbox, parts.logbook, self._has_started
+                self._agent, name, state_dir, parts.mailbox, parts.logbook, lambda: self.has_started
             )
         return OnceDeliveries(self._gates[name], parts)
 
@@ -211,13 +182,13 @@ class DeliveryOptions:
         name = parts.plugin.name
         if name not in self.resyncs:
             self.resyncs[name] = Resync(self._agent, name, parts.plugin.agent._state_root)
-        self.resyncs[name].follow(_RESYNC_HOOKS.intersection(parts.plugin.hooks))
+        self.resyncs[name].follow(parts.plugin.hooks)
         return ResyncDeliveries(self.resyncs[name], parts)
 
 
 def _catches_up(plugin: LoadedPlugin) -> bool:
     """Return whether serfd makes up for the changes of members that a plugin has missed."""
-    if _RESYNC_HOOKS.isdisjoint(plugin.hooks):
+    if plugin.hooks.keys().isdisjoint(MEMBER_HOOKS.values()):
         return False
     if plugin.options.resync_members is not None:
         return plugin.options.resync_members

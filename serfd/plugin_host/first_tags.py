@@ -47,17 +47,18 @@ class FirstTags:
         results: dict[str, Mapping[str, str]] = {plugin.name: {} for plugin in asked}
         tags: dict[str, str] = {}
         for plugin in in_call_order(asked, FIRST_TAGS):
+            name = plugin.name
             why = ""
             try:
-                results[plugin.name] = await self._ask(plugin, blocking=blocking)
-                merged = tags | dict(self._tags_to_set(plugin.name, results[plugin.name]))
-                self._check(plugin.name, merged, delete=self._abandoned_tags(results))
+                results[name] = await self._ask(plugin, blocking=blocking)
+                merged = {**tags, **self._tags_to_set(name, results[name])}
+                self._check(name, merged, delete=self._abandoned_tags(results))
                 tags = merged
             except SerfdError as error:
                 if not plugin.found.is_drop_in or is_signal(error):
                     raise
                 why = str(error)
-                del results[plugin.name]
+                del results[name]
             if plugin.found.is_drop_in:
                 self.drop_in_answered(plugin, why)
         delete = self._abandoned_tags(results)
@@ -95,9 +96,9 @@ class FirstTags:
             return result
         return {k: value for k, value in result.items() if k != HEALTH_TAG and last.get(k) != value}
 
-    def _abandoned_tags(self, results: Mapping[str, Mapping[str, str]]) -> list[str]:
+    def _abandoned_tags(self, results: dict[str, Mapping[str, str]]) -> list[str]:
         """Return the tags that no plugin returns any longer, unless somebody has changed them."""
-        kept = {HEALTH_TAG}.union(*(self._last_tags_by_plugin | dict(results)).values())
+        kept = {HEALTH_TAG}.union(*(self._last_tags_by_plugin | results).values())
         return [
             tag
             for plugin in results

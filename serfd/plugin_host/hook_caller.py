@@ -31,6 +31,7 @@ from serfd.plugin_host.hook_calls import (
     postponement,
     result_of_error,
 )
+from serfd.plugin_host.interpreter.attribution import Owner
 from serfd.plugin_host.interpreter.guest_loop import GuestLoop
 from serfd.plugin_host.interpreter.plugin_tasks import PluginTasks
 from serfd.plugin_host.interpreter.tracebacks import without_callers
@@ -70,8 +71,7 @@ class HookCaller:
         self.name = plugin.name
         self._pool = pool_of(plugin.name)
         self._hooks = plugin.hooks
-        self._module = plugin.module_name
-        self._path = plugin.found.path
+        self._plugin = plugin
         self._stall_advice = stall_remedy(plugin.name, is_bundled=plugin.is_bundled)
         self._agent = plugin.agent
         self._threads = plugin.agent._threads
@@ -90,10 +90,14 @@ class HookCaller:
         self._tasks = PluginTasks(
             runtime.loop, self._pool, self._run_callback, self._callback_failed
         )
-        self._ports = PluginPorts(plugin.name, runtime.opener, self._run_port_callback, self.clock)
+        self._ports = PluginPorts(
+            f"[plugins.{plugin.name}]", runtime.opener, self._run_port_callback, self.clock
+        )
         plugin.agent.use_ports(self._ports)
         plugin.agent.as_task = self._as_task
-        plugin.agent._count_failure = self.failed
+        self.failed: Callable[[str], None] = tally.failed
+        self.judge_function: Callable[..., None] = tally.judge_function
+        plugin.agent._count_failure = tally.failed
 
     @property
     def is_busy(self) -> bool:
@@ -106,11 +110,11 @@ class HookCaller:
         if hook is None:
             return DONE
         arguments = {"agent": self._agent, "settings": self._settings, **call.arguments}
-        return self._begin(call, limit, lambda: hook.fire(arguments))
+        return self._begin(call, limit, hook.fire, arguments)
 
     def own_all_tasks(self, loop: GuestLoop) -> None:
         """In the plugin's own process, also take the tasks that no hook has led to."""
-        loop.sole_owner = self._tasks.owner(HookCall("a callback"))
+        loop.sole_owner = Owner(self._tasks, HookCall("a callback"))
 
     def take_settings(self, plugin: LoadedPlugin) -> None:
         """Pass these new settings to all hooks from now on."""
@@ -164,17 +168,10 @@ class HookCaller:
 
         return result.addCallback(ended)
 
-    def failed(self, why: str) -> None:
-        """Count an error that no hook has raised, and keep it as the last one."""
-        self._tally.failed(why)
-
     def explain(self, error: BaseException) -> tuple[str, str]:
         """Return the fix for an error and the plugin's own `FILE:LINE`; each empty if unknown."""
-        return advice_for(error, self._path), own_line(error, self._module, self._path)
-
-    def judge_function(self, number: int, *, is_failing: bool) -> None:
-        """Note whether the repeated function with this number keeps failing, or no longer does."""
-        self._tally.judge_function(number, is_failing=is_failing)
+        path = self._plugin.found.path
+        return advice_for(error, path), own_line(error, self._plugin.module_name, path)
 
     def _as_task(self, awaitable: Awaitable[T]) -> "Deferred[T]":
         name = getattr(awaitable, "__qualname__", "a task")
@@ -191,7 +188,7 @@ class HookCaller:
     def _run_callback(self, call: HookCall, function: Callable[..., object], *args: object) -> bool:
         """Run a callback of a port or of asyncio; return whether it succeeded."""
         try:
-            self._run_timed(call, lambda: function(*args))
+            self._run_timed(call, function, args)
         except _ERRORS as error:
             self._callback_failed(call, error)
             return False
@@ -211,14 +208,14 @@ class HookCaller:
         )
 
     def _begin(
-        self, call: HookCall, limit: float, function: Callable[[], object]
+        self, call: HookCall, limit: float, function: Callable[..., object], *args: object
     ) -> HookResult | Deferred[HookResult]:
         """Run a call's first step; return its result, or a Deferred if it returns an awaitable."""
         self._tally.called()
         first_thread_number = self._threads.begun
         outer_pool = CURRENT_POOL.set(self._pool)  # tasks inherit it
         try:
-            result = self._run_timed(call, function)
+            result = self._run_timed(call, function, args)
             if result is None:
                 return DONE
             if not isinstance(result, Awaitable):
@@ -308,14 +305,16 @@ class HookCaller:
         notes = "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
         self._tally.failed(f"{call}: {error_text(error)}{notes}", place=place)
 
-    def _run_timed(self, call: HookCall, function: Callable[[], object]) -> object:
+    def _run_timed(
+        self, call: HookCall, function: Callable[..., object], args: tuple[object, ...]
+    ) -> object:
         """Run a step and count its time; log it if it stalled the daemon."""
         if self._seconds is None or self._is_timing:
-            return function()
+            return function(*args)
         self._is_timing = True
         began = self._seconds()
         try:
-            return function()
+            return function(*args)
         finally:
             self._is_timing = False
             took = self._seconds() - began
@@ -334,7 +333,10 @@ def _result_of_return(call: HookCall, returned: object) -> HookResult:
         case "query":
             return HookResult(Outcome.DONE, _answer(returned))
         case "http_request":
-            return HookResult(Outcome.DONE, _http_answer(returned))
+            if returned is None or isinstance(returned, HttpAnswer):
+                return HookResult(Outcome.DONE, returned)
+            kind = type(returned).__name__
+            raise TypeError(f"http_request returned a {kind}, expected HttpAnswer or None")
         case _:
             is_ignored = returned is NotImplemented and call.hook == "user_event"
             return IGNORED if is_ignored else DONE
@@ -354,12 +356,3 @@ def _answer(returned: object) -> bytes | None:
         case _:
             kind = type(returned).__name__
             raise TypeError(f"query returned a {kind}, expected bytes, str or None")
-
-
-def _http_answer(returned: object) -> object:
-    """Check what the hook `http_request` returned. Raises TypeError for other types."""
-    if returned is None or isinstance(returned, HttpAnswer):
-        return returned
-    raise TypeError(
-        f"http_request returned a {type(returned).__name__}, expected HttpAnswer or None"
-    )

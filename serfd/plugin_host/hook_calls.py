@@ -41,7 +41,7 @@ START = HookCall("start")
 LEAVING = HookCall("leaving")
 STOP = HookCall("stop")
 SERVICE_CHANGED = "service_changed"
-_MEMBER_HOOKS = {
+MEMBER_HOOKS = {
     MemberEventKind.JOIN: "member_join",
     MemberEventKind.LEAVE: "member_leave",
     MemberEventKind.FAILED: "member_failed",
@@ -56,7 +56,7 @@ _MEMBER_HOOKS = {
 def hook_of(event: Pending) -> str:
     """Return the name of the hook for an event."""
     if isinstance(event, MemberEvent):
-        return _MEMBER_HOOKS[event.kind]
+        return MEMBER_HOOKS[event.kind]
     if isinstance(event, Lost):
         return "events_lost"
     return "user_event" if isinstance(event, UserEvent) else SERVICE_CHANGED
@@ -120,6 +120,11 @@ class HookResult(NamedTuple):
     apart from other results; otherwise None."""
     retry_in: float | None = None
     """The seconds of a `RetryLater`, with which the hook of an event has failed."""
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the call has succeeded."""
+        return self.outcome is Outcome.DONE
 
 
 DONE = HookResult(Outcome.DONE)

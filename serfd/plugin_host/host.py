@@ -10,7 +10,7 @@ them, for commands such as `serfctl plugins`, `status` and `event -wait`.
 
 import logging
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -81,7 +81,7 @@ class PluginHost:
         self.first_tags = FirstTags(agent)
         self._opener = PortOpener(clock) if opener is None else opener
         self.runtime = Runtime(clock, loop, self._opener, seconds)
-        self._options = DeliveryOptions(agent, journal, last_run, lambda: self._has_started)
+        self._options = DeliveryOptions(agent, journal, last_run)
         self._runners: dict[str, PluginRunner] = {}
         self._replaced: dict[str, PluginRunner] = {}
         """The plugins that a reload has replaced or removed, until they have stopped."""
@@ -94,7 +94,7 @@ class PluginHost:
         self._unsubscribe: Callable[[], None] | None = None
         self._unfollow_services: Callable[[], None] | None = None
         """None unless a plugin has `service_changed`."""
-        self._has_started = self._stopped = False
+        self._stopped = False
         agent.plugin_host = self
 
     def attach(self, loaded: Sequence[LoadedPlugin]) -> None:
@@ -146,11 +146,11 @@ class PluginHost:
 
     def keep_events(self) -> None:
         """Before `stop`, let the mailboxes store user events until `close`, for a restart."""
-        self._options.keep_events(runner.plugin for runner in self._runners.values())
+        self._options.keep_events(self._runners)
 
     def close(self) -> Deferred[Any]:
         """Close the mailboxes that `keep_events` has left open; fires when they are written."""
-        return self._options.close(runner.plugin for runner in self._runners.values())
+        return self._options.close()
 
     def stop(self) -> Deferred[None]:
         """Accept no more events, and stop the plugins in reverse order.
@@ -199,11 +199,11 @@ class PluginHost:
 
     def crowded(self) -> list[str]:
         """Return the plugins with so many waiting user events that no more should be sent."""
-        return self._options.crowded()
+        return self._options.journals.crowded()
 
     def storing(self) -> list[Deferred[str]]:
         """Return a Deferred for each mailbox with unwritten changes, which fires after them."""
-        return self._options.storing()
+        return self._options.journals.storing()
 
     def can_retry(self, plugin: str) -> bool:
         """Return whether an operator may retry one of a plugin's events, without `-force`."""
@@ -253,7 +253,7 @@ class PluginHost:
     def since_stall(self, plugin: str) -> float:
         """Return the seconds since the last stall that is listed for a plugin; 0 if none is."""
         runner = self._runners.get(plugin)
-        return 0.0 if runner is None else runner.since_stall or 0.0
+        return (runner and runner.since_stall) or 0.0
 
     def runners(self) -> list[PluginRunner]:
         """Return each plugin's runner, in the order of the configuration."""
@@ -284,7 +284,7 @@ class PluginHost:
         """
         if is_wanted and self._unfollow_services is None:
             self._unfollow_services = self._agent.service_changes.follow(
-                self._event_happened, reports_existing=not self._has_started
+                self._event_happened, reports_existing=not self._options.has_started
             )
         elif not is_wanted and self._unfollow_services is not None:
             self._unfollow_services()
@@ -313,11 +313,14 @@ class PluginHost:
         """
         mailbox = self._options.mailbox_for(plugin, old)
         plugin.agent.ask_plugin = self._http_requested
-        metrics = self._agent.metrics
-        deliveries = self._options.deliveries_for
-        book = self._options.logbooks[plugin.name]
         new = PluginRunner(
-            plugin, mailbox, book, metrics, self.runtime, self._hook_timeout, deliveries
+            plugin,
+            mailbox,
+            self._options.logbooks[plugin.name],
+            self._agent.metrics,
+            self.runtime,
+            self._hook_timeout,
+            self._options.deliveries_for,
         )
         if old is not None and old.state in RUNNING:
             new.hide_absence(self._agent)
@@ -328,18 +331,16 @@ class PluginHost:
         if self._stopped:
             return
         before = self._runners
-        if self._has_started:
+        if self._options.has_started:
             self._options.forget_losses()
         previous = {name: runner.plugin for name, runner in before.items()}
-        # The same instance keeps its runner; another table then means new settings.
-        running = {id(runner.plugin.plugin): runner for runner in before.values()}
         after: dict[str, PluginRunner] = {}
         changes: list[Deferred[None]] = []
         for plugin in loaded:
-            runner = running.get(id(plugin.plugin))
-            if runner is None:
-                runner = self._new_runner(plugin, before.get(plugin.name))
-            else:
+            runner = before.get(plugin.name)
+            if runner is None or runner.plugin.plugin is not plugin.plugin:
+                runner = self._new_runner(plugin, runner)
+            else:  # the same instance keeps its runner; another table then means new settings
                 runner.read_certificates()
                 if runner.plugin.table is not plugin.table:
                     changes.append(Deferred.fromCoroutine(self._give_settings(runner, plugin)))
@@ -347,9 +348,9 @@ class PluginHost:
         self._install(after)
         self._declare(loaded)
         self._follow_services(is_wanted=any(SERVICE_CHANGED in plugin.hooks for plugin in loaded))
-        self._has_started = True
-        leaving = [old for name, old in before.items() if after.get(name) is not old]
-        self._replaced = {old.plugin.name: old for old in leaving}
+        self._options.has_started = True
+        self._replaced = {name: old for name, old in before.items() if after.get(name) is not old}
+        leaving = list(self._replaced.values())
         removed = {name: old for name, old in (self._removed | before).items() if name not in after}
         self._removed = removed
         await self._drain_and_stop(leaving, self._hook_timeout)
@@ -357,10 +358,10 @@ class PluginHost:
         self._replaced = {}
         self._options.reloaded(loaded)
         in_use = {id(runner.plugin.module) for runner in after.values()}
+        for name in previous.keys() - after.keys():
+            self._agent.take_over(name)  # no successor: drop what it handed over
+            self.first_tags.forget(name)
         for old in leaving:
-            if old.plugin.name not in after:
-                self._agent.take_over(old.plugin.name)  # no successor: drop what it handed over
-                self.first_tags.forget(old.plugin.name)
             if id(old.plugin.module) not in in_use:
                 old.plugin.forget()
         # Remove the service instances and checks that were provided by a plugin which is gone, or
@@ -375,7 +376,7 @@ class PluginHost:
         await self._set_first_tags(
             [new for new in self._to_start() if before.get(new.plugin.name) is not new]
         )
-        await _all([*changes, *(new.start() for new in _ordered(self._to_start(), "start"))])
+        await gatherResults(changes + [new.start() for new in _ordered(self._to_start(), "start")])
         self._opener.close_unused()
         self.last_reload = list(changes_between(previous, loaded))
 
@@ -418,8 +419,8 @@ class PluginHost:
 
     async def _prepare_leave(self) -> None:
         await deferLater(self._clock, 0)  # a hook may have called for the leave
-        runners = _ordered(list(self._runners.values())[::-1], "leaving")
-        await _all(runner.request(LEAVING, self._hook_timeout / 2) for runner in runners)
+        runners = _ordered(self.runners()[::-1], "leaving")
+        await gatherResults([runner.request(LEAVING, self._hook_timeout / 2) for runner in runners])
 
     async def _stop(self) -> None:
         if self._stopped:
@@ -443,9 +444,9 @@ class PluginHost:
     async def _drain_and_stop(self, leaving: Sequence[PluginRunner], limit: float) -> None:
         """Stop these plugins within `limit` seconds, at most half of it for waiting events."""
         deadline = self._clock.seconds() + limit
-        await _all(runner.drain(limit / 2) for runner in leaving)
+        await gatherResults([runner.drain(limit / 2) for runner in leaving])
         left = max(0.0, deadline - self._clock.seconds())
-        await _all(runner.stop(left) for runner in _ordered(leaving[::-1], "stop"))
+        await gatherResults([runner.stop(left) for runner in _ordered(leaving[::-1], "stop")])
 
 
 def _http_answer(result: HookResult) -> HttpAnswer | None:
@@ -464,7 +465,3 @@ def _ordered(runners: Sequence[PluginRunner], hook: str) -> list[PluginRunner]:
     by_name = {runner.plugin.name: runner for runner in runners}
     first = in_call_order([runner.plugin for runner in runners], hook)
     return [by_name.pop(plugin.name) for plugin in first] + list(by_name.values())
-
-
-async def _all(steps: Iterable[Deferred[Any]]) -> None:
-    await gatherResults(list(steps))

@@ -12,10 +12,10 @@ import logging
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import structs
 
@@ -86,8 +86,8 @@ def load(
     Raises:
         ConfigError: it names the plugin or file, what was found and what was expected.
     """
-    loader = _Loader(config, agent, bundled, spawn, refused, files=files, blocking=True)
-    return without_waiting(loader.load(held, failed))
+    loader = _Loader(config, agent, held, failed, refused, files, bundled, spawn, blocking=True)
+    return without_waiting(loader.load())
 
 
 async def load_again(
@@ -101,13 +101,12 @@ async def load_again(
 ) -> list[LoadedPlugin]:
     """Load the plugins for a reload, as `load` does, but without blocking on files or processes."""
     importlib.invalidate_caches()  # a library may have been installed since the start
-    loader = _Loader(config, agent, None, None, refused, files=files, blocking=False)
-    return await loader.load(held, failed)
+    return await _Loader(config, agent, held, failed, refused, files).load()
 
 
 def prepare_all(config: Config) -> Iterator[Prepared]:
     """Import and check each enabled plugin in this process, and build none. Raises ConfigError."""
-    enabled = _Enabled(config, Path(bundled_plugins()))
+    enabled = _Enabled(config)
     for name, whole in enabled.tables.items():
         with hiding_outside_values(whole):
             table, options = split_table(name, whole)
@@ -133,20 +132,12 @@ def without_waiting(steps: Coroutine[Any, Any, T]) -> T:
     raise AssertionError(f"{steps} has to wait")
 
 
-class _Wanted(NamedTuple):
-    """One plugin as the configuration asks for it."""
-
-    found: Found
-    table: Mapping[str, Any]
-    options: PluginOptions
-
-
 class _Enabled:
     """The plugins that a configuration enables, by a table or by a file in `drop_in_dir`."""
 
-    def __init__(self, config: Config, bundled: Path) -> None:
-        self._places = Places(config.plugin_dirs, bundled, config.drop_in_dir)
-        self._bundled = bundled
+    def __init__(self, config: Config, bundled: Path | None = None) -> None:
+        self._bundled = bundled or Path(bundled_plugins())
+        self._places = Places(config.plugin_dirs, self._bundled, config.drop_in_dir)
         self.drop_ins = DropIns(config)
         named = _tables(config)
         self.tables = named | {k: v for k, v in self.drop_ins.tables.items() if k not in named}
@@ -214,42 +205,32 @@ class _Enabled:
             self.drop_ins.refusals.append(Refusal(name, why, unknown_keys=with_value))
 
 
+@dataclass(eq=False, repr=False)
 class _Loader:
     """One loading of all plugins: `blocking` for the function `load`, and not for `load_again`."""
 
-    def __init__(
-        self,
-        config: Config,
-        agent: Agent,
-        bundled: Path | None,
-        spawn: Spawn | None,
-        refused: Callable[[Refusal], None] | None,
-        *,
-        files: Sequence[str],
-        blocking: bool,
-    ) -> None:
-        self._config = config
-        self._files = files
-        self._agent = agent
-        self._enabled = _Enabled(config, bundled or Path(bundled_plugins()))
-        self._refused = refused
-        self._state_root = Path(config.state_dir) if config.state_dir else None
-        self._spawn = spawn
-        self._blocking = blocking
-        self._template: Template | None = None
+    _config: Config
+    _agent: Agent
+    _running: Sequence[LoadedPlugin]
+    _failed: Sequence[LoadedPlugin]
+    _refused: Callable[[Refusal], None] | None
+    _files: Sequence[str]
+    _bundled: Path | None = None
+    _spawn: Spawn | None = None
+    blocking: bool = False
+    _template: Template | None = None
+
+    def __post_init__(self) -> None:
+        self._enabled = _Enabled(self._config, self._bundled)
+        self._state_root = Path(self._config.state_dir) if self._config.state_dir else None
         self._may_fork = self._enabled.may_have_several_processes()
         self._cleanups_on_failure = {name: ExitStack() for name in self._enabled.tables}
         """Each plugin's cleanups end its new process, and forget its new module."""
-        self._held: dict[str, LoadedPlugin] = {}
-        self._previous: dict[str, LoadedPlugin] = {}
-        """The held and the failed plugins. A drop-in among them stays, with the events that wait
-        for it, if its new version is refused."""
+        self._held = {plugin.name: plugin for plugin in self._running}
+        self._previous = self._held | {plugin.name: plugin for plugin in self._failed}
+        """A drop-in among these stays, with its waiting events, if its new version is refused."""
 
-    async def load(
-        self, held: Sequence[LoadedPlugin], failed: Sequence[LoadedPlugin]
-    ) -> list[LoadedPlugin]:
-        self._previous = {plugin.name: plugin for plugin in (*held, *failed)}
-        self._held = {plugin.name: plugin for plugin in held}
+    async def load(self) -> list[LoadedPlugin]:
         for refusal in self._enabled.drop_ins.refusals:
             if self._refused is None:
                 raise ConfigError(refusal.why)
@@ -266,8 +247,8 @@ class _Loader:
                 if candidate is not None
             ]
             undo_all.pop_all()
-        loaded = [plugin for plugin in built if plugin is not None]
-        for module in (plugin.module for plugin in loaded if plugin.module is not None):
+        loaded = list(filter(None, built))
+        for module in filter(None, (plugin.module for plugin in loaded)):
             # A refused plugin may have shared its file with this one, and forgotten the module.
             sys.modules.setdefault(module.__name__, module)
         return loaded
@@ -332,15 +313,16 @@ class _Loader:
                 "script takes it; the others keep track of the members themselves",
                 "resync_members",
             )
-        return await self._check_found(_Wanted(found, table, options))
+        return await self._check_found(found, table, options)
 
     async def _read(self, read: Callable[[], T]) -> T:
         # A plugin's folder may have a virtual environment, with tens of thousands of files.
-        return read() if self._blocking else await self._agent.in_thread(read)
+        return read() if self.blocking else await self._agent.in_thread(read)
 
-    async def _check_found(self, wanted: _Wanted) -> LoadedPlugin | Prepared | Child:
+    async def _check_found(
+        self, found: Found, table: Mapping[str, Any], defaults: PluginOptions
+    ) -> LoadedPlugin | Prepared | Child:
         """Keep or prepare a plugin; prepare it again if the guess about `own_process` was wrong."""
-        found, table, defaults = wanted
         # The key `own_process` decides where the plugin is imported, unless the plugin has a
         # setting of that name. Only the import shows that, so first take the key for the option.
         guessed_own_process = _is_on(table, "own_process", default=defaults.own_process)
@@ -348,11 +330,11 @@ class _Loader:
         # a new version.
         if guessed_own_process and isinstance(found, PluginFile) and found.ignored:
             found = await self._read(found.with_libraries)
-        kept = await self._keep_if_possible(_Wanted(found, table, defaults))
+        kept = await self._keep_if_possible(found, table, defaults)
         if kept is not None:
             return kept
         prepared = await self._prepare(
-            _Wanted(found, table, defaults._replace(own_process=guessed_own_process))
+            found, table, defaults._replace(own_process=guessed_own_process)
         )
         options = read_options(found.name, table, defaults, settings=prepared.setting_names)
         if options.once and not found.traits.has_handlers:
@@ -366,11 +348,12 @@ class _Loader:
             return prepared
         if not isinstance(prepared, Prepared):
             prepared.discard()
-        return await self._prepare(_Wanted(found, table, options))
+        return await self._prepare(found, table, options)
 
-    async def _keep_if_possible(self, wanted: _Wanted) -> LoadedPlugin | None:
+    async def _keep_if_possible(
+        self, found: Found, table: Mapping[str, Any], options: PluginOptions
+    ) -> LoadedPlugin | None:
         """Return the running plugin with its new settings; None if a new one must be built."""
-        found, table, options = wanted
         held = self._held.get(found.name)
         if held is None or (held.found.source, held.found.digest) != (found.source, found.digest):
             return None
@@ -388,30 +371,34 @@ class _Loader:
             check_tls_files(found, settings)
             return held if is_same else replace(held, table=table, settings=settings)
         try:
-            await held.child.ask("check_settings", table, blocking=self._blocking)
+            await held.child.ask("check_settings", table, blocking=self.blocking)
         except UnavailableError:
             return None  # its process has ended
         return held if is_same else replace(held, table=table)
 
-    async def _prepare(self, wanted: _Wanted) -> Prepared | Child:
-        if wanted.options.own_process:
-            return await self._prepare_child(wanted)
-        module = wanted.found.module_name
+    async def _prepare(
+        self, found: Found, table: Mapping[str, Any], options: PluginOptions
+    ) -> Prepared | Child:
+        if options.own_process:
+            return await self._prepare_child(found, table, options)
+        module = found.module_name
         if module and module not in sys.modules:
-            self._cleanups_on_failure[wanted.found.name].callback(forget_module, module)
-        if not wanted.found.is_bundled:  # its import may change what a new process inherits
+            self._cleanups_on_failure[found.name].callback(forget_module, module)
+        if not found.is_bundled:  # its import may change what a new process inherits
             self._end_template()
-        with _naming_outdated_package(wanted.found):
-            return prepare(*wanted)
+        with _naming_outdated_package(found):
+            return prepare(found, table, options)
 
-    async def _prepare_child(self, wanted: _Wanted) -> Child:
+    async def _prepare_child(
+        self, found: Found, table: Mapping[str, Any], options: PluginOptions
+    ) -> Child:
         from serfd.plugin_host.child.supervisor import Child
 
-        hook_timeout = max(self._config.hook_timeout, wanted.options.hook_timeout or 0)
+        hook_timeout = max(self._config.hook_timeout, options.hook_timeout or 0)
         load_max = self._config.load_timeout or max(LOAD_TIME, hook_timeout)
-        child = Child(*wanted, self._agent, self._state_root, self._spawn, load_max=load_max)
-        self._cleanups_on_failure[wanted.found.name].callback(child.discard)
-        await child.prepare(blocking=self._blocking, template=await self._ready_template())
+        child = Child(found, table, options, self._agent, self._state_root, self._spawn, load_max)
+        self._cleanups_on_failure[found.name].callback(child.discard)
+        await child.prepare(blocking=self.blocking, template=await self._ready_template())
         return child
 
     async def _ready_template(self) -> Template | None:
@@ -441,7 +428,7 @@ class _Loader:
         if not isinstance(checked, Prepared):
             from serfd.plugin_host.child.stand_in import build_in
 
-            return await build_in(checked, agent, blocking=self._blocking)
+            return await build_in(checked, agent, blocking=self.blocking)
         with _naming_outdated_package(checked.found):
             return build(checked, agent)
 

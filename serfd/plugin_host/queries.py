@@ -6,6 +6,7 @@ Unlike events, queries wait in no queue, because the asking node does not wait f
 import logging
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 
 from msgspec import structs
 from twisted.internet.defer import Deferred
@@ -30,12 +31,17 @@ QUERIES_SHARE = 48
 log = logging.getLogger("serfd.hooks.host")
 
 
+@dataclass(eq=False, repr=False)
 class QueryRouter:
     """Calls the hooks `query` and `query_heard` of one daemon's plugins."""
 
-    def __init__(self, agent: Agent, clock: IReactorTime) -> None:
-        self._agent = agent
-        self._clock = clock
+    _agent: Agent
+    _clock: IReactorTime
+    _overflow_logged: bool = False
+    unanswered: int = 0
+    """The number of queries that no plugin got, because there were too many."""
+
+    def __post_init__(self) -> None:
         self._answerers: Sequence[PluginRunner] = ()
         """The plugins that answer queries, in the order in which they are asked."""
         self._hearers: Sequence[PluginRunner] = ()
@@ -43,9 +49,6 @@ class QueryRouter:
         self._hearing_by_plugin: Counter[str] = Counter()
         self._limited_log = LimitedLog(log)
         self._in_progress = Shares(QUERIES_MAX, QUERIES_SHARE)
-        self._overflow_logged = False
-        self.unanswered = 0
-        """The number of queries that no plugin got, because there were too many."""
 
     @property
     def is_busy(self) -> bool:
@@ -63,10 +66,10 @@ class QueryRouter:
     def received(self, query: Query) -> None:
         """Let the plugins hear and answer a query, in a later iteration of the reactor."""
         for runner in self._hearers:
-            self._call_query_heard(runner, query)
+            _ = Deferred.fromCoroutine(self._let_hear(runner, query))
         self._seek_answer(query)
 
-    def _call_query_heard(self, runner: PluginRunner, query: Query) -> None:
+    async def _let_hear(self, runner: PluginRunner, query: Query) -> None:
         """Pass a query to a plugin's `query_heard` hook soon, whether or not another answers it."""
         name = runner.plugin.name
         if self._hearing_by_plugin[name] >= QUERIES_MAX:
@@ -80,14 +83,11 @@ class QueryRouter:
             )
             return
         self._hearing_by_plugin[name] += 1
-        heard = Deferred.fromCoroutine(self._let_hear(runner, query))
-        _ = heard.addCallback(lambda _: self._hearing_by_plugin.subtract((name,)))
-
-    async def _let_hear(self, runner: PluginRunner, query: Query) -> None:
         await deferLater(self._clock, 0)  # a hook is never called inside the listener
         await runner.await_start(query.deadline - self._clock.seconds())
         call = structs.replace(call_for(query), hook="query_heard")
-        await runner.ask(call, runner.plugin.agent.hook_timeout)
+        await runner.ask(call, runner.hook_timeout)
+        self._hearing_by_plugin[name] -= 1
 
     def _seek_answer(self, query: Query) -> None:
         """Begin to ask the plugins for an answer, unless too many queries are in progress."""

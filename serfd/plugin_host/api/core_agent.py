@@ -18,6 +18,7 @@ from twisted.internet.interfaces import IProtocolFactory
 from twisted.internet.task import deferLater
 
 from serfd import __version__
+from serfd.agent import asking
 from serfd.agent.arguments import checks_arguments
 from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic
 from serfd.agent.cluster_view import ClusterAgent
@@ -207,7 +208,10 @@ class CorePluginAgent(ClusterAgent):
         seconds (0.25), then at four times that interval. Raises ValueError if the question is not
         of the topic's type, or has more than 1,024 bytes.
         """
-        return self._topics.ask(member or "", topic, question, timeout=timeout, interval=interval)
+        own = self._topics.own_topic(topic)
+        return asking.ask(
+            self._agent, member or "", own, question, timeout=timeout, interval=interval
+        )
 
     def answer(self, topic: Topic[Q, A], reply: Reply[Q, A]) -> Callable[[], None]:
         """Answer a topic's questions while the plugin runs; return a function that ends this.
@@ -505,14 +509,14 @@ class CorePluginAgent(ClusterAgent):
         """
         self._subscriptions.serve(caller)
         if caller is not None:
-            self._topics.serve(caller)
+            self._topics.answers.serve(caller)
             # From now on, a member that asks about a topic without an answer is told that it is
             # absent. The host cannot decide when: a plugin's own process begins to answer later.
             self._agent.set_starting(self.plugin, is_starting=False)
 
     def end_answers(self) -> None:
         """Stop answering other members' questions to this plugin, because it has stopped."""
-        self._topics.serve(None)
+        self._topics.answers.serve(None)
 
 
 def retries_of(agent: CorePluginAgent, call_again: Callable[[], object]) -> Retries:

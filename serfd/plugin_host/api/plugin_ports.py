@@ -5,8 +5,9 @@ through a `Step`, so that its errors and its time count like those of a hook.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, TypeAlias
 
+from msgspec import Struct
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.interfaces import IAddress, IProtocolFactory, IReactorTime
 from twisted.internet.protocol import connectionDone
@@ -28,25 +29,21 @@ _DATA = HookCall("data from a client")
 _LOST = HookCall("the end of a connection")
 
 
-class Step(Protocol):
-    """Calls a function of the plugin and counts it; returns whether it succeeded."""
-
-    def __call__(
-        self, call: HookCall, function: Callable[..., object], *arguments: object
-    ) -> bool: ...
+Step: TypeAlias = Callable[..., bool]
+"""Given a `HookCall`, a function of the plugin and its arguments, calls that function and counts
+it; returns whether it has succeeded."""
 
 
-class PluginPorts:
+class PluginPorts(Struct, eq=False):
     """The open ports of one plugin."""
 
-    def __init__(self, plugin: str, opener: Opener, step: Step, clock: IReactorTime) -> None:
-        """`plugin` is its name in the configuration."""
-        self._key = f"[plugins.{plugin}]"
-        self._clock = clock
-        self._opener = opener
-        self._step = step
-        self._open: list[tuple[OpenPort, _GuardedFactory | None]] = []
-        self._tls: list[tuple[TlsFiles, ServerTls]] = []
+    _key: str
+    """The plugin's table, as errors name it."""
+    _opener: Opener
+    _step: Step
+    _clock: IReactorTime
+    _open: "list[tuple[OpenPort, _GuardedFactory | None]]" = []
+    _tls: "list[tuple[TlsFiles, ServerTls]]" = []
 
     def listen(
         self, where: str, factory: IProtocolFactory, *, mode: int, group: str, tls: TlsFiles | None

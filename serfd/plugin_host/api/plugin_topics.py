@@ -6,6 +6,7 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any, TypeAlias, TypeVar
 
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from serfd.agent import asking
@@ -40,16 +41,10 @@ class PluginTopics:
     def __init__(self, carrier: Carrier, plugin: str) -> None:
         self._carrier = carrier
         self._plugin = plugin
-        self._subscriptions = Subscriptions()
+        self.answers = Subscriptions()
+        """They begin when the plugin runs, and end when it has stopped."""
         # A new `answer` replaces the earlier one for its topic.
         self._end_by_topic: dict[str, End] = {}
-
-    def ask(
-        self, member: str, topic: Topic[Q, A], question: Q, *, timeout: float, interval: float
-    ) -> Deferred[A | NoAnswer]:
-        """See `PluginAgent.ask`."""
-        own = self._own_topic(topic)
-        return asking.ask(self._carrier, member, own, question, timeout=timeout, interval=interval)
 
     def request(
         self,
@@ -60,18 +55,18 @@ class PluginTopics:
         timeout: float = asking.TIMEOUT,
         interval: float = asking.INTERVAL,
     ) -> Deferred[A | NoAnswer]:
-        """Like `ask`, but `timeout` and `interval` are for a LAN, and grow on a slower link."""
-        own = self._own_topic(topic)
+        """Ask a member; `timeout` and `interval` are for a LAN, and grow on a slower link."""
+        own = self.own_topic(topic)
         return asking.request(
             self._carrier, member, own, question, timeout=timeout, interval=interval
         )
 
     def answer(self, topic: Topic[Q, A], reply: Reply[Q, A]) -> End:
         """See `PluginAgent.answer`."""
-        own = self._own_topic(topic)
+        own = self.own_topic(topic)
 
         def begin() -> End:
-            caller = self._subscriptions.caller
+            caller = self.answers.caller
             assert caller is not None
             return asking.follow(
                 self._carrier, own, _Replies(self._carrier, own, reply, caller).asked
@@ -79,30 +74,24 @@ class PluginTopics:
 
         if end_earlier := self._end_by_topic.get(own.name):
             end_earlier()
-        end = self._end_by_topic[own.name] = self._subscriptions.add(begin)
+        end = self._end_by_topic[own.name] = self.answers.add(begin)
         return end
 
-    def serve(self, caller: Caller | None) -> None:
-        """Begin to answer through `caller`; with None, end that."""
-        self._subscriptions.serve(caller)
-
-    def _own_topic(self, topic: Topic[Q, A]) -> Topic[Q, A]:
+    def own_topic(self, topic: Topic[Q, A]) -> Topic[Q, A]:
         """Return the topic under the plugin's name, with encodings that check each message."""
         name = name_on_the_wire(self._plugin, topic.name)
         return Topic(name, _checked(topic.question, "question"), _checked(topic.answer, "answer"))
 
 
-class _Replies:
+class _Replies(Struct, eq=False):
     """Calls the function for one topic like a hook."""
 
-    def __init__(
-        self, carrier: Carrier, topic: Topic[Any, Any], reply: Reply[Any, Any], caller: Caller
-    ) -> None:
-        self._send = partial(asking.send_answer, carrier, topic)
-        self._reply = reply
-        self._caller = caller
-        self._copies_under_way: dict[tuple[str, bytes], deque[Question]] = {}
-        """By member and payload, the copies of each question that is being worked on."""
+    _carrier: Carrier
+    _topic: Topic[Any, Any]
+    _reply: Reply[Any, Any]
+    _caller: Caller
+    _copies_under_way: dict[tuple[str, bytes], deque[Question]] = {}
+    """By member and payload, the copies of each question that is being worked on."""
 
     def asked(self, arrived: Question, question: object) -> None:
         key = arrived.member, arrived.payload
@@ -118,7 +107,7 @@ class _Replies:
     def _call(self, copies: deque[Question], question: object) -> Coroutine[Any, Any, None] | None:
         def send(reply: object) -> None:
             for arrived in tuple(copies):
-                self._send(arrived, reply)
+                asking.send_answer(self._carrier, self._topic, arrived, reply)
 
         async def send_later(reply: Awaitable[object]) -> None:
             send(await reply)

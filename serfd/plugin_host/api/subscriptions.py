@@ -2,9 +2,11 @@
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from functools import partial, wraps
 from typing import Protocol, TypeAlias
 
+from msgspec import Struct
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
@@ -25,18 +27,16 @@ class Caller(Protocol):
     """Calls a plugin's own functions as it calls hooks: with limits, log and counters."""
 
     clock: IReactorTime
+    failed: Callable[[str], None]
+    """Counts an error that no hook has raised, and shows it as the last one."""
+    judge_function: Callable[..., None]
+    """Shows the plugin as failing while the repeated function with this number `is_failing`."""
 
     def call(self, function: Callable[[], object]) -> "Deferred[object]":
         """Call a function now, even during a hook. Fires with its `Outcome`, and never fails."""
 
-    def failed(self, why: str) -> None:
-        """Count an error that no hook has raised, and show it as the last one."""
-
     def explain(self, error: BaseException) -> tuple[str, str]:
         """Return the fix for an error and the plugin's own `FILE:LINE`; each empty if unknown."""
-
-    def judge_function(self, number: int, *, is_failing: bool) -> None:
-        """Show the plugin as failing while the repeated function with this number is."""
 
 
 Step: TypeAlias = Callable[[Caller], Deferred[object]]
@@ -108,21 +108,20 @@ class Subscriptions:
         return end
 
 
-class Failures:
+class Failures(Struct, eq=False):
     """Counts a repeated function's failures in a row; too many show the plugin as failing."""
 
-    def __init__(self, owner: Subscriptions, *, interval: float = 0.0) -> None:
-        """`interval` is the seconds between two calls, if those are fixed."""
-        self._owner = owner
-        self._interval = interval
-        self.count = 0
-        self._caller_showing_failure: Caller | None = None
-        self._has_ended = False
+    _owner: Subscriptions
+    interval: float = 0.0
+    """The seconds between two calls, if those are fixed."""
+    count: int = 0
+    _caller_showing_failure: Caller | None = None
+    _has_ended: bool = False
 
     def note(self, *, has_failed: bool) -> None:
         """Take the outcome of a call."""
         self.count = count = self.count + 1 if has_failed and not self._has_ended else 0
-        is_failing = count >= FAILURES_MAX or count * self._interval >= FAILING_TIME_MAX
+        is_failing = count >= FAILURES_MAX or count * self.interval >= FAILING_TIME_MAX
         before = self._caller_showing_failure
         self._caller_showing_failure = self._owner.caller if is_failing else None
         caller = self._caller_showing_failure or before
@@ -135,19 +134,19 @@ class Failures:
         self.note(has_failed=False)
 
 
+@dataclass(eq=False, repr=False)
 class _Timer:
     """The subscription for one timer. Only a repeated timer counts its failures."""
 
-    def __init__(
-        self, owner: Subscriptions, delay: float, step: Step, *, is_repeated: bool
-    ) -> None:
-        self._owner = owner
-        self._delay = delay
-        self._step = step
-        self._is_repeated = is_repeated
-        self._call: IDelayedCall | None = None
-        """The next call, or the one under way; None after the end."""
-        self._failures = Failures(owner, interval=delay)
+    _owner: Subscriptions
+    _delay: float
+    _step: Step
+    is_repeated: bool
+    _call: IDelayedCall | None = None
+    """The next call, or the one under way; None after the end."""
+
+    def __post_init__(self) -> None:
+        self._failures = Failures(self._owner, interval=self._delay)
 
     def begin(self) -> End:
         caller = self._owner.caller
@@ -162,7 +161,7 @@ class _Timer:
             call.cancel()
 
     def _due(self, caller: Caller) -> None:
-        if not self._is_repeated:
+        if not self.is_repeated:
             self._owner.end(self.begin)
         _ = self._step(caller).addCallback(self._ended)
 

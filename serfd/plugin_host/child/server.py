@@ -205,13 +205,18 @@ class PluginServer:
     def attach(self, host: Any, hook_timeout: Seconds) -> None:
         """Get ready for calls; `host` is the daemon's `ChildCaller`, which gets the counts."""
         self.host = host
-        self.plugin.agent.hook_timeout = hook_timeout
+        agent = self.plugin.agent
+        agent.hook_timeout = hook_timeout
         ChildOutput.stay_within(hook_timeout)
-        self.plugin.agent.ask_plugin = partial(self.bridge.call, host, "ask_plugin")
-        self.plugin.agent._script_link = partial(self.bridge.call, host, "script_link")
+        agent.ask_plugin = partial(self.bridge.call, host, "ask_plugin")
+        agent._script_link = partial(self.bridge.call, host, "script_link")
         self._tally = _ToldTally(partial(self.bridge.tell, host), self._runtime, self._report)
         self._caller = HookCaller(self.plugin, self._runtime, self._tally, self._report)
         self._caller.own_all_tasks(self._runtime.loop)
+        # The daemon calls these too.
+        self.serve = self._caller.serve
+        self.read_certificates = self._caller.read_certificates
+        self.cancel_all = self._caller.cancel_all
 
     def first_tags(self) -> Mapping[str, str]:
         """Call the hook `first_tags`, and return its tags."""
@@ -246,18 +251,6 @@ class PluginServer:
             # The daemon learns that this call has succeeded, and that the next event begins.
             self.bridge.tell(self.host, "advanced")
             call = call_for(ahead.pop(0))
-
-    def serve(self, *, runs: bool) -> None:
-        """Start or stop timers and subscriptions."""
-        self._caller.serve(runs=runs)
-
-    def read_certificates(self) -> None:
-        """Use renewed certificates."""
-        self._caller.read_certificates()
-
-    def cancel_all(self) -> None:
-        """End the calls under way."""
-        self._caller.cancel_all()
 
     def release(self, limit: float, *, for_good: bool) -> None:
         """End tasks and close ports; `for_good`, end the process too."""

@@ -23,11 +23,12 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
     options, warnings, agent.service_rules, agent.reads, keeps_in_step, is_needed = built
     if not is_needed:
         child.discard()
+    found = child.found
     stubs = _HookStubs(options)
     return LoadedPlugin(
-        name=child.found.name,
-        source=child.found.source,
-        found=child.found,
+        name=found.name,
+        source=found.source,
+        found=found,
         table=child.table,
         settings=None,  # like the module, they exist only in the plugin's process
         setting_names=child.setting_names,
@@ -35,10 +36,10 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
         agent=agent,
         definition=_HookStubs,
         plugin=stubs,
-        hooks=hooks_of(stubs, child.found.name),
+        hooks=hooks_of(stubs, found.name),
         module=None,
         warnings=warnings,
-        is_bundled=child.found.is_bundled,
+        is_bundled=found.is_bundled,
         child=child if is_needed else None,
         keeps_in_step=keeps_in_step,
     )

@@ -7,6 +7,7 @@ in that process whose methods the daemon calls, and `_Services` the one here tha
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -37,51 +38,39 @@ _LOAD_ADVICE = "raise load_timeout if it needs longer"
 log = logging.getLogger("serfd.hooks.child")
 
 
+@dataclass(eq=False, repr=False)
 class Child:
     """The process of one plugin with `own_process`, and each process that replaces it."""
 
-    def __init__(
-        self,
-        found: Found,
-        table: Mapping[str, Any],
-        options: PluginOptions,
-        node: Agent,
-        state_root: Path | None,
-        spawn: Spawn | None,
-        *,
-        load_max: float,
-    ) -> None:
-        """Set up the supervision of a plugin's process; `prepare` starts that process.
+    found: Found
+    table: Mapping[str, Any]
+    options: PluginOptions
+    _node: Agent
+    _state_root: Path | None
+    _spawn: Spawn | None
+    _load_max: float
+    """The limit, in seconds, for each of the import, `__init__` and `first_tags`."""
+    is_alive: bool = False
+    may_end: bool = False
+    """Whether serfd expects the plugin's process to end, so that its exit is no failure."""
+    was_blocked: bool = False
+    """Whether serfd has killed the plugin's latest process for blocking."""
+    _loading_step: str = ""
+    """Such as `__init__`; empty while the plugin is not loading."""
+    _ping_unanswered_for: float | None = None
+    """None if no ping is open."""
 
-        `load_max` is the limit, in seconds, for each of the import, `__init__` and `first_tags`.
-        """
-        self.found = found
-        self.table = table
-        self.options = options
-        self._node = node
-        self._state_root = state_root
-        self._spawn = spawn
+    def __post_init__(self) -> None:
         self.process: Process
-        self.is_alive = False
-        self.may_end = False
-        """Whether serfd expects the plugin's process to end, so that its exit is no failure."""
-        self.was_blocked = False
-        """Whether serfd has killed the plugin's latest process for blocking."""
         self.setting_names: frozenset[str] = frozenset()
-        self.block_max = load_max
-        """Seconds for which a loaded plugin's process may leave a ping unanswered before it is
-        killed."""
-        self._load_max = load_max
-        self._loading_step = ""
-        """Such as `__init__`; empty while the plugin is not loading."""
         self.ended: Callable[[str], None] = lambda why: None
         """Is called with the reason when the process has ended."""
         self.doing: Callable[[], str] = str
         """Returns `, during HOOK` for the log while a hook runs, and otherwise an empty string."""
+        self.block_max = self._load_max
+        """Seconds for which a loaded plugin's process may leave a ping unanswered."""
         self._services: _Services
-        self._ping_unanswered_for: float | None = None
-        """None if no ping is open."""
-        self._next_check = Timer(node.reactor, self._check_process)
+        self._next_check = Timer(self._node.reactor, self._check_process)
 
     async def prepare(self, *, blocking: bool, template: Template | None = None) -> None:
         """Start a process, which imports and checks the plugin. Raises ConfigError."""

@@ -15,6 +15,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 
 from serfd.system.subprocesses.command_line import write_command_line
 from serfd.system.subprocesses.own_files import keep_from_forks
@@ -56,12 +57,12 @@ def _arguments(role: str, name: str, files: Sequence[int]) -> list[str]:
     return [role, name, ",".join(map(str, files))]
 
 
+@dataclass(eq=False, repr=False)
 class Fork:
     """What `ChildProcess` uses of `Popen`, for a process that the daemon has adopted."""
 
-    def __init__(self, pid: int) -> None:
-        self.pid = pid
-        self.returncode: int | None = None
+    pid: int
+    returncode: int | None = None
 
     def poll(self) -> int | None:
         """Return the exit status, or None while the process runs."""

@@ -5,11 +5,10 @@
 
 import logging
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Literal, cast
+from typing import Literal
 
 from twisted.internet.defer import gatherResults
 
-from serfd.agent.agent import Agent
 from serfd.agent.reminder import Reminder
 from serfd.base.errors import CommandError
 from serfd.base.text import shown
@@ -27,74 +26,48 @@ from serfd.plugin_host.dead_letters.sharing import unfinished_rows
 from serfd.plugin_host.delivery.keeping import has_stand_ins
 from serfd.plugin_host.delivery.logbook import id_of, identity_of
 from serfd.plugin_host.delivery.logbook_entries import Logged, UnqueuedEvent
-from serfd.plugin_host.delivery.plugin_state import PluginState
-from serfd.plugin_host.delivery.runner import PluginRunner
-from serfd.plugin_host.delivery.unfinished import unfinished
 from serfd.plugin_host.hook_calls import hook_of, names_text
-
-if TYPE_CHECKING:
-    from serfd.plugin_host.once.deliveries import OnceDeliveries
 
 _RESYNCED = "resync_members repeats a change of members for as long as it is true"
 
 log = logging.getLogger("serfd.hooks.runner")
 
 
-class DeliveriesCommand:
-    """Sees the events as they were when it was built, so it must be used at once."""
-
-    def __init__(self, agent: Agent, runner: PluginRunner) -> None:
-        self._agent = agent
-        self._plugin = runner.plugin
-        self._deliveries = deliveries = runner.deliveries
-        self._runner = runner
-        self._shared_outcomes = None
-        """None without the option `once`."""
-        # A section that a reload has removed is listed while its last script runs.
-        if runner.plugin.options.once and runner.state is not PluginState.STOPPED:
-            self._shared_outcomes = cast("OnceDeliveries", deliveries).outcomes
-            self._shared_outcomes.review()
-        self._view = DeliveryView(
-            logbook=deliveries.logbook,
-            queued=deliveries.queued,
-            unfinished=list(unfinished(deliveries, agent.wall_clock())),
-            shared=self._shared_outcomes.unfinished() if self._shared_outcomes else (),
-            may_miss_events=self._shared_outcomes is not None and not agent.trust,
-            member=agent.member,
-        )
+class DeliveriesCommand(DeliveryView):
+    """Lists the events of its view, and carries out the retries and skips that the view allows."""
 
     def rows(self, *, is_brief: bool) -> Iterator[DeliveryRow]:
         """Yield the plugin's events."""
-        return rows_of(self._plugin, self._deliveries, self._view, is_brief=is_brief)
+        return rows_of(self, is_brief=is_brief)
 
     def notes(self, *, is_brief: bool) -> Iterator[str]:
         """Yield a sentence about each thing that `rows` leaves out."""
-        for note in notes_of(self._plugin, self._deliveries, self._view, is_brief=is_brief):
-            yield f"plugin {self._plugin.name}: {note}"
+        for note in notes_of(self, is_brief=is_brief):
+            yield f"plugin {self.plugin.name}: {note}"
 
     def unfinished(self, *, with_output: bool) -> Iterator[DeliveryRow]:
         """Yield the plugin's part of `serfctl deliveries -all`."""
         # The keys identify a user's copy of the plugin `script`.
-        has_scripts = not self._plugin.table.keys().isdisjoint(("handlers", "handlers_dir"))
-        hides_output = (has_scripts or self._plugin.traits.runs_scripts) and not with_output
+        has_scripts = not self.plugin.table.keys().isdisjoint(("handlers", "handlers_dir"))
+        hides_output = (has_scripts or self.plugin.traits.runs_scripts) and not with_output
         rows = self.rows(is_brief=True)
-        return unfinished_rows(rows, self._view.logbook, hides_output=hides_output)
+        return unfinished_rows(rows, self.logbook, hides_output=hides_output)
 
     @property
     def is_long(self) -> bool:
         """Whether a brief list leaves out events."""
-        return max(len(self._view.failed), len(self._view.unfinished)) > BRIEF_MAX
+        return max(len(self.failed), len(self.entries)) > BRIEF_MAX
 
     def can_retry(self) -> bool:
         """Return whether a failed event may be retried without `-force`."""
         return any(
-            is_worth_a_retry(event, self._runner, self._view) and not self._view.why_outdated(event)
-            for event, _ in self._view.failed
+            is_worth_a_retry(event, self) and not self.why_outdated(event)
+            for event, _ in self.failed
         )
 
     def reminders(self) -> Iterator[Reminder]:
         """Yield the notes of `serfctl status` about the plugin's events."""
-        return reminders_of(self._runner, self._view)
+        return reminders_of(self)
 
     async def change(
         self, action: Literal["retry", "skip"], wanted: str, author: str, *, force: bool
@@ -103,18 +76,17 @@ class DeliveriesCommand:
 
         Raises CommandError if the id is unknown, or the plugin allows neither action.
         """
-        name = self._plugin.name
-        book = self._view.logbook
-        if book.is_fire_and_forget:
+        name = self.plugin.name
+        if self.logbook.is_fire_and_forget:
             # Its mailbox does not hold the real work, except for the events that it never finished.
-            failed = (each for each in self._view.select("all") if book.may_change(each.event))
+            failed = (each for each in self.select("all") if self.logbook.may_change(each.event))
             selected = [each for each in failed if wanted in ("all", id_of(each.event))]
             if not selected and action == "skip" and self._has_waiting_post(wanted):
-                selected = self._view.select(wanted)
+                selected = self.select(wanted)
             if not selected:
-                raise CommandError(f"plugin {name}: {why_refused(self._plugin)}")
+                raise CommandError(f"plugin {name}: {why_refused(self.plugin)}")
         else:
-            selected = self._view.select(wanted)
+            selected = self.select(wanted)
         ltimes = (event.ltime for event, _ in selected if isinstance(event, UserEvent))
         # Move the Lamport clock past these events, so that no new event is taken for one of them.
         self._agent.event_intake.resume_after(ltimes)
@@ -132,7 +104,7 @@ class DeliveriesCommand:
             log.info("plugin %s: %s of event %s by %s", name, action, id_of(event), shown(author))
             if self._is_running(key):
                 notes.append("the running call goes on, but is not repeated")
-        if not selected and self._view.queued:
+        if not selected and self.queued:
             notes.append("all means the failed events; name a running or waiting one by its id")
         if self._shared_outcomes is not None and action == "skip" and done:
             notes = await self._shared_outcomes.announce_skips(done)
@@ -146,28 +118,28 @@ class DeliveriesCommand:
 
     def _has_waiting_post(self, wanted: str) -> bool:
         """Whether an id names a user event that a webhook without `once` keeps in its mailbox."""
-        if self._plugin.traits.posted is None or has_stand_ins(self._plugin):
+        if self.plugin.traits.posted is None or has_stand_ins(self.plugin):
             return False
-        queued = self._view.queued.values()
+        queued = self.queued.values()
         return any(isinstance(event, UserEvent) and id_of(event) == wanted for event in queued)
 
     def _is_running(self, key: int | None) -> bool:
-        return any(entry.is_running and entry.key == key for entry in self._view.unfinished)
+        return any(entry.is_running and entry.key == key for entry in self.entries)
 
     def _retry(self, event: Logged, key: int | None, *, force: bool) -> None:
         """Queue a failed event again. Raises CommandError if that is not allowed."""
-        deliveries = self._deliveries
+        deliveries = self.deliveries
         if key is not None:
             raise CommandError("it is already running or waiting")
-        if isinstance(event, UnqueuedEvent) or hook_of(event) not in self._plugin.hooks:
+        if isinstance(event, UnqueuedEvent) or hook_of(event) not in self.plugin.hooks:
             raise CommandError("the plugin has no hook that could get this event again")
-        if self._plugin.traits.posted is not None and not isinstance(event, UserEvent):
+        if self.plugin.traits.posted is not None and not isinstance(event, UserEvent):
             raise CommandError("a webhook can post only user events again")
         if deliveries.makes_up_for(event):
             raise CommandError(_RESYNCED)
         if deliveries.mailbox.is_full:
             raise CommandError("the plugin's mailbox is full")
-        why = "" if force else self._view.why_outdated(event)
+        why = "" if force else self.why_outdated(event)
         if why:
             raise CommandError(f"{why}; add -force to retry it anyway")
         if self._shared_outcomes is not None:
@@ -176,14 +148,14 @@ class DeliveriesCommand:
 
     def _skip(self, event: Logged, key: int | None, *, force: bool) -> None:
         """Drop an event for good; with `once`, for all members. Raises CommandError if refused."""
-        deliveries = self._deliveries
-        if key is not None and deliveries.makes_up_for(self._view.queued[key]):
+        deliveries = self.deliveries
+        if key is not None and deliveries.makes_up_for(self.queued[key]):
             raise CommandError(_RESYNCED)
         if any(delivery.key == key for delivery in deliveries.ahead):
             raise CommandError(
                 "the plugin's own process has it already; durable = true avoids that"
             )
-        replaced = self._view.skipped_with(event)
+        replaced = self.skipped_with(event)
         # With `once`, the receipt of a skip also counts for the older coalescing events of its
         # name. Those that have not ended yet would never run, so the operator must agree.
         older = [other for other in replaced if not deliveries.outcome(other)]
@@ -198,13 +170,13 @@ class DeliveriesCommand:
         # clock has passed the event's time. After a restart that has lost the clock, a new event
         # with the same name and payload could get that time, and would be skipped by mistake.
         if isinstance(event, UserEvent) and event.ltime < self._agent.event_intake.next_ltime:
-            deliveries.logbook.skipped[identity_of(event)] = None
+            self.logbook.skipped[identity_of(event)] = None
             if self._shared_outcomes is not None:
                 self._shared_outcomes.skip([*older, event])
 
     async def _store(self) -> list[str]:
         """Wait for each file that has the events; return the errors of the failed writes."""
-        writes = [self._deliveries.mailbox.confirm()]
+        writes = [self.deliveries.mailbox.confirm()]
         if self._shared_outcomes is not None:
             writes.append(self._shared_outcomes.save_in_time())
         return [error for error in await gatherResults(writes) if error]

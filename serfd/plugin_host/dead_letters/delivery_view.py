@@ -4,19 +4,24 @@ Suppose that the hook has failed for the event `deploy v1`, and has succeeded fo
 retry of v1 would leave the old version running, so v1 is outdated, and its retry needs `-force`.
 """
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Hashable, Mapping, Sequence
 from functools import cached_property
 from math import inf
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, cast
 
+from serfd.agent.agent import Agent
 from serfd.agent.mailbox import Pending
 from serfd.base.errors import CommandError
 from serfd.base.text import shown
 from serfd.events import Member, MemberEvent, MemberEventKind, ServiceEvent, UserEvent
-from serfd.plugin_host.delivery.logbook import Logbook, id_of, identity_of, is_newer
-from serfd.plugin_host.delivery.logbook_entries import EndedEvent, FailedEvent, Logged
-from serfd.plugin_host.delivery.unfinished import Unfinished
+from serfd.plugin_host.delivery.logbook import id_of, identity_of, is_newer
+from serfd.plugin_host.delivery.logbook_entries import FailedEvent, Logged
+from serfd.plugin_host.delivery.plugin_state import PluginState
+from serfd.plugin_host.delivery.runner import PluginRunner
+from serfd.plugin_host.delivery.unfinished import unfinished
+
+if TYPE_CHECKING:
+    from serfd.plugin_host.once.deliveries import OnceDeliveries
 
 
 class SelectedEvent(NamedTuple):
@@ -27,32 +32,38 @@ class SelectedEvent(NamedTuple):
     """Its key in the mailbox if it is running or waiting; None if it has failed."""
 
 
-@dataclass(frozen=True, kw_only=True)
 class DeliveryView:
-    """One plugin's events at the moment of an operator's request."""
+    """One plugin's events at the moment of an operator's request, so it must be used at once."""
 
-    logbook: Logbook
-    queued: Mapping[int, Pending]
-    """The running and waiting events in their order, by their keys in the mailbox."""
-    unfinished: Sequence[Unfinished] = ()
-    """Those events, and the ones of which only scripts remain."""
-    shared: Sequence[Pending]
-    """With `once`, the events that this member or another will still try."""
-    may_miss_events: bool
-    """With `once`, whether other members may have handled events that this one has not seen."""
-    member: Callable[[str], Member | None]
-    """Returns a member's present state."""
-
-    @property
-    def ended(self) -> list[EndedEvent]:
-        """The latest events that need no further call, the oldest first."""
-        return [EndedEvent(*entry) for entry in self.logbook.ended]
+    def __init__(self, agent: Agent, runner: PluginRunner) -> None:
+        self._agent = agent
+        self.runner = runner
+        self.plugin = runner.plugin
+        self.deliveries = deliveries = runner.deliveries
+        self.logbook = deliveries.logbook
+        self.shared: Sequence[Pending] = ()
+        """With `once`, the events that this member or another will still try."""
+        self._shared_outcomes = None
+        """None without the option `once`."""
+        # A section that a reload has removed is listed while its last script runs.
+        if self.plugin.options.once and runner.state is not PluginState.STOPPED:
+            self._shared_outcomes = cast("OnceDeliveries", deliveries).outcomes
+            self._shared_outcomes.review()
+            self.shared = self._shared_outcomes.unfinished()
+        self.queued = deliveries.queued
+        """The running and waiting events in their order, by their keys in the mailbox."""
+        self.entries = list(unfinished(deliveries, agent.wall_clock()))
+        """Those events, and the ones of which only scripts remain."""
 
     @property
     def failed(self) -> list[FailedEvent]:
         """The failed events that are not being retried, the oldest first."""
         retried = {identity_of(event) for event in self.queued.values()}
         return [entry for identity, entry in self.logbook.failed.items() if identity not in retried]
+
+    def age_of(self, time: float) -> int:
+        """Return the whole seconds since a time in seconds since 1970."""
+        return max(0, int(self._agent.wall_clock() - time))
 
     def select(self, wanted: str) -> list[SelectedEvent]:
         """Return the events that an id names, or with `all` the failed ones.
@@ -80,13 +91,13 @@ class DeliveryView:
             for member_then in event.members:
                 # A reap is still true if the member is not listed at all.
                 expected = None if event.kind is MemberEventKind.REAP else member_then
-                if _state_of(self.member(member_then.name)) != _state_of(expected):
+                if _state_of(self._agent.member(member_then.name)) != _state_of(expected):
                     return f"the member {shown(member_then.name)} has changed since"
         elif isinstance(event, UserEvent):
             # A rank is a position among the failed events; -1 means that none is left to try.
             if self._newest_unfinished.get(event.name, -1) > self._ranks[identity_of(event)]:
                 return "a newer event of its name is under way"
-            if self.may_miss_events:
+            if self._shared_outcomes is not None and not self._agent.trust:
                 return "a newer event may have been handled by members that are out of reach"
         return ""
 
@@ -113,9 +124,9 @@ class DeliveryView:
         return found
 
     def _why_not_found(self, wanted: str) -> str:
-        if any(id_of(entry.event) == wanted for entry in self.unfinished):
+        if any(id_of(entry.event) == wanted for entry in self.entries):
             return f"only a script remains of the event {wanted}; to stop it, end its process"
-        for ended in reversed(self.ended):
+        for ended in reversed(self.logbook.ended_events()):
             if id_of(ended.event) == wanted:
                 remedy = "to run it again, send a new event"
                 return f"the event {wanted} has already been {ended.ending}; {remedy}"

@@ -3,7 +3,7 @@
 The brief list is that of all plugins together.
 """
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 
 from msgspec import UNSET, Struct, UnsetType
 
@@ -11,7 +11,6 @@ from serfd.agent.mailbox import Lost
 from serfd.base.text import cut
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
 from serfd.plugin_host.dead_letters.delivery_view import DeliveryView
-from serfd.plugin_host.delivery.deliveries import Deliveries
 from serfd.plugin_host.delivery.logbook import id_of
 from serfd.plugin_host.delivery.logbook_entries import FailedCalls, Logged, UnqueuedEvent
 from serfd.plugin_host.loading.building import LoadedPlugin
@@ -49,28 +48,25 @@ class DeliveryRow(Struct):
     in_background: bool | UnsetType = UNSET
 
 
-def rows_of(
-    plugin: LoadedPlugin, deliveries: Deliveries, view: DeliveryView, *, is_brief: bool
-) -> Iterator[DeliveryRow]:
+def rows_of(view: DeliveryView, *, is_brief: bool) -> Iterator[DeliveryRow]:
     """Yield a plugin's ended, failed, running and waiting events."""
-    yield from _ended_rows(plugin, deliveries, view)
-    yield from _failed_rows(plugin, view, is_brief=is_brief)
-    yield from _unfinished_rows(plugin, view, deliveries.open, is_brief=is_brief)
+    yield from _ended_rows(view)
+    yield from _failed_rows(view, is_brief=is_brief)
+    yield from _unfinished_rows(view, is_brief=is_brief)
 
 
-def notes_of(
-    plugin: LoadedPlugin, deliveries: Deliveries, view: DeliveryView, *, is_brief: bool
-) -> Iterator[str]:
+def notes_of(view: DeliveryView, *, is_brief: bool) -> Iterator[str]:
     """Yield a sentence about each thing that `rows_of` leaves out."""
+    plugin = view.plugin
     book = view.logbook
     if book.is_fire_and_forget and plugin.traits.retry_advice:
         yield f"successful posts are not listed. {plugin.traits.retry_advice.format(plugin.name)}"
     elif book.is_fire_and_forget and not is_brief:
         yield _REPEATS_ITSELF
-    if plugin.options.resync_members and any(deliveries.errors):
+    if plugin.options.resync_members and any(view.deliveries.errors):
         yield "resync_members repeats the changes of members that have failed; see serfctl status"
     more_failed = max(0, len(view.failed) - BRIEF_MAX)
-    more_queued = max(0, len(view.unfinished) - BRIEF_MAX)
+    more_queued = max(0, len(view.entries) - BRIEF_MAX)
     more = more_failed + more_queued
     if is_brief and more:
         yield f"{more} more events; run serfctl deliveries {plugin.name}"
@@ -84,22 +80,20 @@ def why_refused(plugin: LoadedPlugin) -> str:
     return f"its failed posts cannot be retried or skipped. {advice}" if advice else _REPEATS_ITSELF
 
 
-def _ended_rows(
-    plugin: LoadedPlugin, deliveries: Deliveries, view: DeliveryView
-) -> list[DeliveryRow]:
-    own_name = plugin.agent.name
+def _ended_rows(view: DeliveryView) -> list[DeliveryRow]:
+    own_name = view.plugin.agent.name
     listed: list[Logged] = []
     rows = []
-    for ended in view.ended:
+    for ended in view.logbook.ended_events():
         # With `once`, the cluster knows better than this member how an event has ended.
-        shared_outcome = deliveries.outcome(ended.event)
+        shared_outcome = view.deliveries.outcome(ended.event)
         if shared_outcome and ended.event in listed:
             # The event has ended twice in the logbook: when another member's receipt for it came,
             # and when its retry reached the head of this member's queue. It is listed once.
             continue
         listed.append(ended.event)
         state, member = shared_outcome or (ended.ending, own_name)
-        row = _row(plugin, ended.event, state, ended.time, ended.failed_calls)
+        row = _row(view, ended.event, state, ended.time, ended.failed_calls)
         row.by = member
         if state == "handled" and member == own_name:
             row.attempts += 1  # the call that has succeeded
@@ -107,15 +101,16 @@ def _ended_rows(
     return rows
 
 
-def _failed_rows(plugin: LoadedPlugin, view: DeliveryView, *, is_brief: bool) -> list[DeliveryRow]:
+def _failed_rows(view: DeliveryView, *, is_brief: bool) -> list[DeliveryRow]:
     book = view.logbook
-    rows = []
-    for run in book.silent_exits:
-        rows.append(_row(plugin, run.event, "failed", run.time, FailedCalls(1, run.error)))
+    rows = [
+        _row(view, run.event, "failed", run.time, FailedCalls(1, run.error))
+        for run in book.silent_exits
+    ]
     listed = view.failed[-BRIEF_MAX:] if is_brief else view.failed
     for event, failure in listed:
         calls = FailedCalls(failure.attempts, failure.error)
-        row = _row(plugin, event, "failed", failure.time, calls)
+        row = _row(view, event, "failed", failure.time, calls)
         if book.may_change(event):
             row.outdated = view.why_outdated(event)
         rows.append(row)
@@ -125,37 +120,34 @@ def _failed_rows(plugin: LoadedPlugin, view: DeliveryView, *, is_brief: bool) ->
     return rows
 
 
-def _unfinished_rows(
-    plugin: LoadedPlugin, view: DeliveryView, open_keys: Container[int], *, is_brief: bool
-) -> Iterator[DeliveryRow]:
-    for entry in view.unfinished[: BRIEF_MAX if is_brief else None]:
+def _unfinished_rows(view: DeliveryView, *, is_brief: bool) -> Iterator[DeliveryRow]:
+    for entry in view.entries[: BRIEF_MAX if is_brief else None]:
         calls = view.logbook.failed_calls(entry.event, entry.key)
         state = "running" if entry.is_running else "waiting"
-        row = _row(plugin, entry.event, state, entry.since, calls)
+        row = _row(view, entry.event, state, entry.since, calls)
         row.waits_for = entry.waits_for
         # A script that has outlasted its failed hook belongs to a call that was counted.
         if entry.is_running and (entry.key or not row.attempts):
             row.attempts += 1
-        if not entry.key or entry.key in open_keys:
+        if not entry.key or entry.key in view.deliveries.open:
             row.in_background = True
         # A script that is still starting has the id 0, which `kill` takes for the caller's group.
         pid = entry.run and entry.run.find_pid()
         if entry.run and pid:
             row.script = entry.run.script
             row.pid = pid
-            row.script_age = max(0, int(plugin.agent.wall_clock() - entry.run.began))
+            row.script_age = view.age_of(entry.run.began)
         yield row
 
 
 def _row(
-    plugin: LoadedPlugin, event: Logged, state: str, time: float | None, calls: FailedCalls
+    view: DeliveryView, event: Logged, state: str, time: float | None, calls: FailedCalls
 ) -> DeliveryRow:
-    age = None if time is None else max(0, int(plugin.agent.wall_clock() - time))
     row = DeliveryRow(
-        plugin=plugin.name,
+        plugin=view.plugin.name,
         id=id_of(event),
         state=state,
-        age=age,
+        age=None if time is None else view.age_of(time),
         attempts=calls.attempts,
         error=calls.last_error,
     )

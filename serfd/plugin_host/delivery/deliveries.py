@@ -93,7 +93,7 @@ class Deliveries:
         self._tally = parts.tally
         self._changed = parts.changed
         self._clock = clock = parts.clock
-        self._hook_timeout = plugin.agent.hook_timeout
+        self.hook_timeout = plugin.agent.hook_timeout
         self._state = parts.state
         self._timer = Timer(clock, self._work)
         """Set while the next delivery is due, or waits for a backoff."""
@@ -129,7 +129,9 @@ class Deliveries:
         """The key of the last postponed user event, if changes need not wait for it."""
         self._filters = {"*"} if self._keeping.posted is None else set(self._keeping.posted)
         """The events on which the plugin acts; see `note_filters`."""
-        self._listed_as_missed: list[UserEvent] | None = [] if self._tracks_own_work else None
+        self._listed_as_missed = (
+            deque[UserEvent](maxlen=FAILED_MAX) if self._tracks_own_work else None
+        )
         """The events that were listed as missed before the plugin has named its filters."""
         self.attempt: Attempt | None = None
         """The last call for which the plugin has begun to run scripts; `ScriptLink` sets it."""
@@ -137,9 +139,12 @@ class Deliveries:
     @property
     def is_due(self) -> bool:
         """Whether a delivery is about to begin; a postponed event does not count."""
-        is_postponed = self._policy.postponed_until > self._clock.seconds()
         is_next = self._timer.is_set or self.mailbox.awaits_permit
-        return is_next and self._state() in DELIVERING and not is_postponed
+        return is_next and self._state() in DELIVERING and not self._is_postponed
+
+    @property
+    def _is_postponed(self) -> bool:
+        return self._policy.postponed_until > self._clock.seconds()
 
     @property
     def waited_for_turn(self) -> float | None:
@@ -200,7 +205,7 @@ class Deliveries:
         if state is OutcomeState.FAILED:
             self.logbook.runs_failed(event, key, for_retry, is_silent=is_silent)
             if is_lost:
-                self._policy.hook_failed(hook_of(event))
+                self._policy.last_failed_hook = hook_of(event)
                 self._drop(event, has_crashed=False)
         else:
             self.logbook.end(event, "handled", key)
@@ -274,7 +279,7 @@ class Deliveries:
         for event in missed:
             self.logbook.not_run(event, why)
         if self._listed_as_missed is not None:
-            self._listed_as_missed = [*self._listed_as_missed, *missed][-FAILED_MAX:]
+            self._listed_as_missed += missed
         return len(missed)
 
     def put_lost(self, count: int) -> None:
@@ -325,7 +330,7 @@ class Deliveries:
     def run_before_next_event(self, step: Callable[[], None]) -> None:
         """Call `step` before the next event, which then waits until `resume` is called."""
         self._next_step = step
-        if self._policy.postponed_until > self._clock.seconds():
+        if self._is_postponed:
             self._timer.cancel()  # the step does not wait for a postponed event
         self.schedule()
 
@@ -343,8 +348,8 @@ class Deliveries:
             self._timer.set(0.0)
         elif self.mailbox:
             backoff = 0.0
-            is_stopping = self._state() is PluginState.DRAINING
             if self._policy.has_failures:
+                is_stopping = self._state() is PluginState.DRAINING
                 backoff = self._policy.backoff(self._clock.seconds(), is_stopping=is_stopping)
             self._timer.set(backoff)
 
@@ -375,13 +380,12 @@ class Deliveries:
         self._timer.cancel()
         self._take_back()
         delivery = self.under_way
-        is_in_hook = delivery is not None and delivery is not self._last_opened
+        is_in_hook = delivery is not self._last_opened
         if delivery is not None and is_in_hook and self._repeats_cut_off(delivery.pending):
             delivery.put_back(is_cut_off=True)
         if self.mailbox and (self.mailbox.is_stored or self._plugin.durable):
-            name = self._plugin.name
-            waiting = len(self.mailbox)
-            log.info("plugin %s: stopping, %d waiting events are kept", name, waiting)
+            line = "plugin %s: stopping, %d waiting events are kept"
+            log.info(line, self._plugin.name, len(self.mailbox))
         elif self.mailbox:
             self._drop_waiting()
 
@@ -492,7 +496,7 @@ class Deliveries:
                 return
             self._handled(result)
             # After a failure, `schedule` decides how long the next event waits.
-            is_done = result is DONE or result.outcome is Outcome.DONE
+            is_done = result is DONE or result.is_done
             if not is_done or not self.mailbox or self._clock.seconds() >= until:
                 self.resume()
                 return
@@ -521,8 +525,8 @@ class Deliveries:
         # A durable plugin's event must have left the journal before the next one begins.
         # A `HookCaller` runs the hook in the daemon's process, so there is nothing to send ahead.
         if isinstance(caller, HookCaller) or self._plugin.durable or self._state() not in RUNNING:
-            return caller.begin(call, self._hook_timeout)
-        return caller.begin(call, self._hook_timeout, self._take_ahead(), self._advance)
+            return caller.begin(call, self.hook_timeout)
+        return caller.begin(call, self.hook_timeout, self._take_ahead(), self._advance)
 
     def _take_ahead(self) -> list[Pending]:
         """Take out the events that the plugin's own process gets in advance."""
@@ -542,10 +546,11 @@ class Deliveries:
 
     def _advance(self) -> HookCall:
         """Note that the plugin's process has handled an event; return the next hook call."""
-        assert isinstance(self._handling, Delivery)
-        self._handling.done()
-        self._note_success(self._handling.pending, DONE)
-        self._succeeded(self._handling)
+        handled = self._handling
+        assert isinstance(handled, Delivery)
+        handled.done()
+        self._note_success(handled.pending, DONE)
+        self._succeeded(handled)
         self._begun_of_last_batch += 1
         self._handling = self.ahead.popleft()
         call = call_for(self._handling.pending)
@@ -573,7 +578,7 @@ class Deliveries:
             self._take_back()
         if delivery is self._last_opened:
             return
-        if result is DONE or result.outcome is Outcome.DONE:
+        if result is DONE or result.is_done:
             delivery.done()
             if result is DONE and not self.reports_outcomes:  # the usual case is spared a call
                 self.logbook.outcomes.hook_returned(delivery.pending)
@@ -592,7 +597,7 @@ class Deliveries:
         """Note for `serfctl event -wait` that an event's hook has returned."""
         # IGNORED: the hook has returned `NotImplemented`. NONE says that nothing has handled the
         # event, and does not replace an outcome that the plugin has reported itself.
-        if result is not DONE and result == IGNORED:
+        if result == IGNORED:
             self.logbook.outcomes.note(event, OutcomeState.IGNORED)
         elif self.reports_outcomes:
             self.logbook.outcomes.note(event, OutcomeState.NONE)
@@ -604,12 +609,12 @@ class Deliveries:
         if type(event) is MemberEvent and hook_of(event) not in self._plugin.hooks:
             return  # it has only waited so that catching up learns of it in its turn
         if self._tracks_own_work and ending == "handled" and self._had_no_handler(delivery):
-            self.logbook.had_no_handler(delivery.pending, delivery.key)
+            self.logbook.had_no_handler(event, delivery.key)
         else:
-            self.logbook.end(delivery.pending, ending, delivery.key)
+            self.logbook.end(event, ending, delivery.key)
         if self._policy.has_failures:
             self.hold_up.ended()
-            self._policy.event_succeeded(hook_of(delivery.pending))
+            self._policy.event_succeeded(hook_of(event))
 
     def _had_no_handler(self, delivery: Delivery) -> bool:
         """Return whether a bundled plugin's hook has found nothing to do for an event."""
@@ -697,7 +702,7 @@ class Deliveries:
         if result.retry_in is None or not lets_changes_pass(self._plugin):
             return False
         waited = self._plugin.agent.wall_clock() - self.arrived_at(key)
-        return waited + result.retry_in >= self._hook_timeout
+        return waited + result.retry_in >= self.hook_timeout
 
     def _is_hold_up(self, result: HookResult) -> bool:
         """Return whether a result is a postponement that becomes a problem if it lasts."""

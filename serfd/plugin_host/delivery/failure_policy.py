@@ -18,6 +18,8 @@ timer or plugin of its own.
 
 import logging
 
+from msgspec import Struct
+
 from serfd.base.limits import Backoff
 from serfd.plugin_host.hook_calls import DONE, FAILURES_MAX, HookResult, Outcome
 
@@ -33,13 +35,12 @@ BACKOFF = Backoff(first=1.0, longest=60.0)
 log = logging.getLogger("serfd.hooks.runner")
 
 
-class FailureStreak:
+class FailureStreak(Struct):
     """Counts a plugin's consecutive failed hook calls, and computes the pause before the next."""
 
-    def __init__(self, failures_max: int) -> None:
-        """Begin with no failures; pauses start after `failures_max` failures in a row."""
-        self._failures_max = failures_max
-        self.length = 0
+    _failures_max: int
+    """Pauses start after this many failures in a row."""
+    length: int = 0
 
     @property
     def backoff(self) -> float:
@@ -60,7 +61,8 @@ class FailurePolicy:
         self._query_streak = FailureStreak(FAILURES_MAX)
         self._hook_failures: dict[str, tuple[int, str]] = {}
         """By hook, the number of its calls that have failed in a row, and the last error."""
-        self._last_failed_hook = ""
+        self.last_failed_hook = ""
+        """The hook of the last event that has failed, in its call or after that had returned."""
         self.losses: dict[str, str] = {}
         """By hook, a note about the last event that it has lost, until the hook succeeds."""
         self._crashes_of_oldest = self._retries_of_oldest = 0
@@ -179,30 +181,26 @@ class FailurePolicy:
         # With `resync_members`, serfd makes up such events for changes that the plugin has missed.
         self.has_failures = True
         self._count_hook(hook, result, error)
-        if result.outcome is Outcome.DONE:
+        if result.is_done:
             self._count(self._event_streak, result)
-
-    def hook_failed(self, hook: str) -> None:
-        """Note that an event has failed after its hook has returned, which causes no backoff."""
-        self._last_failed_hook = hook
 
     def event_lost(self, note: str) -> None:
         """Keep a note about the event that has just failed, and that nothing repeats."""
-        self.losses[self._last_failed_hook] = note
+        self.losses[self.last_failed_hook] = note
 
     def _count_hook(self, hook: str, result: HookResult, error: str) -> None:
         # A postponement neither adds to the hook's row of failures nor ends it.
         if result.retry_in is None:
             count, _ = self._hook_failures.pop(hook, (0, ""))
-            if result.outcome is Outcome.DONE:
+            if result.is_done:
                 self.losses.pop(hook, None)
             else:
                 self._hook_failures[hook] = count + 1, error
-                self._last_failed_hook = hook
+                self.last_failed_hook = hook
 
     def _count(self, streak: FailureStreak, result: HookResult) -> None:
         """Count a failure in `streak`, or reset it on success; log the backoff and the recovery."""
-        if result.outcome is not Outcome.DONE:
+        if not result.is_done:
             streak.length += 1
             if streak.backoff:
                 log.warning(

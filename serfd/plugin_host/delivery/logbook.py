@@ -21,6 +21,7 @@ from serfd.base.text import cut, escape_line
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
 from serfd.plugin_host.delivery.logbook_entries import (
     NO_FAILED_CALLS,
+    Cause,
     EndedEvent,
     Ending,
     FailedCalls,
@@ -88,7 +89,8 @@ class Logbook:
         """The exit statuses of the latest scripts, by their tokens."""
         self._failed_calls_by_key: dict[int, FailedCalls] = {}
         """It has the last event whose hook has failed, and the open ones with a failed run."""
-        self._supersedable_names: set[str] = set()
+        self.supersedable_names: set[str] = set()
+        """The names of the failed user events that are not superseded."""
         self._arrived_again: set[Hashable] = set()
         """The failed events that have come from the network again, and wait for their call."""
         self._ended_without_handler: deque[Logged] = deque(maxlen=ENDED_MAX)
@@ -124,6 +126,10 @@ class Logbook:
         """Return the scripts that have not ended."""
         return [run for run in self.runs if run.find_pid() is not None]
 
+    def ended_events(self) -> list[EndedEvent]:
+        """Return the latest events that need no further call, the oldest first."""
+        return list(map(EndedEvent._make, self.ended))
+
     def failure_of(self, event: Logged) -> Failure | None:
         """Return the entry of an event that is listed as failed."""
         if not self.failed:  # the usual case, which needs no identity
@@ -133,8 +139,8 @@ class Logbook:
 
     def failed_calls(self, event: Logged, key: int) -> FailedCalls:
         """Return how many of this member's calls have failed for an event, and the last error."""
-        if key in self._failed_calls_by_key:
-            return self._failed_calls_by_key[key]
+        if calls := self._failed_calls_by_key.get(key):
+            return calls
         # A retry of a listed event goes on from that event's count.
         earlier = self.failure_of(event)
         if earlier is None:
@@ -160,17 +166,15 @@ class Logbook:
         """List an open event that has ended with a failed run."""
         calls = self.failed_calls(event, key)
         self._failed_calls_by_key.pop(key, None)
-        failure = self._new_failure(event, calls.attempts, calls.last_error)
+        failure = self._new_failure(event, *calls)
         failure.runs = dict(for_retry)
         failure.is_silent = is_silent
         self.add(event, failure)
 
     def amend_error(self, event: Pending, key: int, error: str) -> None:
         """Replace the error of an event's last call, because a script has outlasted that call."""
-        if key in self._failed_calls_by_key:
-            self._failed_calls_by_key[key] = self._failed_calls_by_key[key]._replace(
-                last_error=error
-            )
+        if calls := self._failed_calls_by_key.get(key):
+            self.run_failed(key, calls.attempts, error)
         if failure := self.failure_of(event):
             failure.error = cut(escape_line(error), ERROR_MAX)
             self.changed()
@@ -185,7 +189,7 @@ class Logbook:
         # Success is not noted here, because "handled" may only mean that there was nothing to do.
         if ending != "handled":
             self.outcomes.note(event, OutcomeState(ending))
-        if self._supersedable_names and ending == "handled":
+        if self.supersedable_names and ending == "handled":
             self._supersede(event)
         if self.is_fire_and_forget:
             self._passed_on(event, is_handled=ending == "handled")
@@ -215,22 +219,14 @@ class Logbook:
         self, event: Logged, why: str, outdated: str = "", runs: Runs = NO_RUNS
     ) -> None:
         """List an event whose call was cut off. An earlier entry keeps its error."""
-        self.outcomes.note(event, OutcomeState.FAILED, why)
-        failure = self.failure_of(event)
-        if failure is None:
-            failure = self._new_failure(event, 1, why)
-            failure.cause = "interrupted"
+        failure = self._unfinished_failure(event, 1, why, "interrupted")
         failure.outdated = failure.outdated or outdated
         failure.runs = dict(runs) or failure.runs
         self.add(event, failure)
 
     def not_run(self, event: Logged, why: str) -> None:
         """List an event that is too old to run by itself. An earlier entry keeps its error."""
-        self.outcomes.note(event, OutcomeState.FAILED, why)
-        failure = self.failure_of(event)
-        if failure is None:
-            failure = self._new_failure(event, 0, why)
-            failure.cause = "not run"
+        failure = self._unfinished_failure(event, 0, why, "not run")
         failure.outdated = failure.outdated or TOO_OLD
         self.add(event, failure)
 
@@ -280,13 +276,22 @@ class Logbook:
         if has_changed:
             self._failures_changed()
 
+    def _unfinished_failure(self, event: Logged, attempts: int, why: str, cause: Cause) -> Failure:
+        """Note the outcome of an event without a whole call; return its entry, or a new one."""
+        self.outcomes.note(event, OutcomeState.FAILED, why)
+        failure = self.failure_of(event)
+        if failure is None:
+            failure = self._new_failure(event, attempts, why)
+            failure.cause = cause
+        return failure
+
     def _new_failure(self, event: Logged, attempts: int, error: str, outdated: str = "") -> Failure:
         earlier = self.failure_of(event)
         is_afresh = identity_of(event) in self._arrived_again
         self._arrived_again.discard(identity_of(event))
         if earlier and not (is_afresh and earlier.outdated == SUPERSEDED):
             outdated = outdated or earlier.outdated
-        elif self._has_handled_newer(event):
+        elif any(is_newer(other, than=event) for other in self._handled()):
             outdated = SUPERSEDED  # it has arrived late, as after a partition
         text = json.dumps(msgspec.to_builtins(event, enc_hook=dict))
         return Failure(text, self._date(), attempts, cut(escape_line(error), ERROR_MAX), outdated)
@@ -301,23 +306,17 @@ class Logbook:
             unfinished = filter(self.may_change, self.failed_user_events())
             self.outdate([old for old in unfinished if old.name == event.name], SUPERSEDED)
 
-    def _ended(self) -> Iterator[EndedEvent]:
-        return map(EndedEvent._make, self.ended)
-
     def _list_ended(self, event: Logged, ending: Ending, calls: FailedCalls) -> None:
         if self._ended_without_handler and len(self.ended) == ENDED_MAX:
             oldest = self._ended_without_handler.popleft()
-            self.ended.remove(next(ended for ended in self._ended() if ended.event is oldest))
+            self.ended.remove(next(ended for ended in self.ended_events() if ended.event is oldest))
         self.ended.append((event, ending, self._date(), calls))
 
     def _handled(self) -> Iterator[Logged]:
         """Yield the latest events that a handler has really handled."""
-        for ended in self._ended():
+        for ended in self.ended_events():
             if ended.ending == "handled" and ended.event not in self._ended_without_handler:
                 yield ended.event
-
-    def _has_handled_newer(self, event: Logged) -> bool:
-        return any(is_newer(other, than=event) for other in self._handled())
 
     def _forget_excess_failures(self) -> None:
         """Forget the oldest failed events until the limits hold. The newest one always stays."""
@@ -333,7 +332,7 @@ class Logbook:
 
     def _supersede(self, handled: Logged) -> None:
         """Mark the failed events that a handled user event makes up for as `SUPERSEDED`."""
-        if isinstance(handled, UserEvent) and handled.name in self._supersedable_names:
+        if isinstance(handled, UserEvent) and handled.name in self.supersedable_names:
             earlier = self.failed_user_events(before=handled)
             self.outdate((old for old in earlier if self._makes_up(handled, old)), SUPERSEDED)
 
@@ -359,7 +358,7 @@ class Logbook:
 
     def _failures_changed(self) -> None:
         self._arrived_again &= self.failed.keys()
-        self._supersedable_names = {
+        self.supersedable_names = {
             event.name
             for event, failure in self.failed.values()
             if isinstance(event, UserEvent) and failure.outdated != SUPERSEDED

@@ -29,6 +29,7 @@ class UnqueuedEvent(msgspec.Struct, frozen=True):
 Logged: TypeAlias = Pending | UnqueuedEvent
 """What a logbook lists: an event from the mailbox, or an `UnqueuedEvent`."""
 Ending: TypeAlias = Literal["handled", "skipped", "replaced"]
+Cause: TypeAlias = Literal["failed", "interrupted", "not run"]
 
 
 class Failure(msgspec.Struct, omit_defaults=True):
@@ -44,7 +45,7 @@ class Failure(msgspec.Struct, omit_defaults=True):
     is_guarded: bool = False
     """Whether the event waits for a retry that was asked for without `-force`. With `once`, such a
     retry is called off if a newer event outdates it meanwhile."""
-    cause: Literal["failed", "interrupted", "not run"] = "failed"
+    cause: Cause = "failed"
     runs: dict[str, RunRecord] = {}
     """The records with which a retry spares the scripts that have succeeded."""
     is_silent: bool = False

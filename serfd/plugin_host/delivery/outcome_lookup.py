@@ -36,12 +36,13 @@ def outcome_in(
     if not plugin.traits.has_handlers:
         advice = plugin.traits.unknown_outcomes.get(name)
         return PluginOutcome(plugin.name, OutcomeState.UNKNOWN, advice) if advice else None
-    lookup = _Lookup(runner.deliveries.logbook, plugin.name, digest, once=has_stand_ins(plugin))
-    entries = list(unfinished(runner.deliveries, plugin.agent.wall_clock()))
+    deliveries = runner.deliveries
+    lookup = _Lookup(deliveries.logbook, plugin.name, digest, once=has_stand_ins(plugin))
+    entries = list(unfinished(deliveries, plugin.agent.wall_clock()))
     return (
-        lookup.among(entries, runner.deliveries)
+        lookup.among(entries, deliveries)
         or lookup.in_notes()
-        or lookup.without_trace(entries, runner.deliveries, name, intake)
+        or lookup.without_trace(entries, deliveries, name, intake)
     )
 
 
@@ -84,7 +85,8 @@ class _Lookup:
             return None
         # Somebody is waiting for this event, so its note becomes the last to be evicted.
         self._book.outcomes.keep(note)
-        if self._has_script_left(note.event):  # a replay has brought it, and it was skipped
+        # An earlier daemon's script may still run for an event whose replay was skipped.
+        if any(run.event_id == id_of(note.event) for run in self._book.running()):
             return self._outcome(OutcomeState.RUNNING)
         return self._outcome(
             note.state,
@@ -116,10 +118,6 @@ class _Lookup:
             return self._outcome(OutcomeState.WAITING, "for a script from before a restart")
         why = "no record of the event, as after a restart or with a full mailbox"
         return self._outcome(OutcomeState.MISSED, why)
-
-    def _has_script_left(self, event: UserEvent) -> bool:
-        """Return whether an earlier daemon's script for this event still runs."""
-        return any(run.event_id == id_of(event) for run in self._book.running())
 
     def _full_error(self, event: UserEvent) -> str:
         # Scripts that failed without error output (`silent_exits`) are recorded apart from the

@@ -7,12 +7,10 @@ Queries, HTTP requests and timers do not wait in the mailbox.
 import logging
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from twisted.internet.defer import Deferred, TimeoutError, succeed
-from twisted.internet.task import deferLater
+from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.agent import Agent
 from serfd.agent.mailbox import Mailbox
@@ -29,6 +27,7 @@ from serfd.plugin_host.hook_caller import HookCaller, Runtime
 from serfd.plugin_host.hook_calls import START, STOP, HookCall, HookResult, Outcome, Tally
 from serfd.plugin_host.loading.building import LoadedPlugin
 from serfd.system.net.timer import Timer
+from serfd.system.net.wakeup import Wakeup
 
 if TYPE_CHECKING:  # imported only by a daemon that has such plugins
     from serfd.plugin_host.child.caller import ChildCaller
@@ -67,8 +66,9 @@ class PluginRunner:
         """Fires when the stopping plugin has handled its waiting events, or its time is up."""
         self._settings_taken = Deferred[None]()
         """Fires when the next call of `reload` has ended, or the plugin turns out not to run."""
-        self._held_queries: list[Deferred[None]] | None = None
-        """While the plugin `is_awaited`: the queries that wait for its start."""
+        self.is_awaited = False
+        """Whether queries wait for the plugin, because `hide_absence` is in effect."""
+        self._start_ended = Wakeup(self.clock)
         self._admit_absence: Callable[[], None] = lambda: None
         """Lets the node tell other members that the plugin is absent, if its start fails."""
         plugin.agent._script_link = lambda: self._scripts
@@ -86,6 +86,8 @@ class PluginRunner:
         )
         self.deliveries = make_deliveries(parts)
         self._call = self.deliveries.call
+        self.failed = self._tally.failed
+        self.read_certificates = caller.read_certificates
         # The plugins `script` and `webhook` can queue their work and return. Through this link they
         # report how much of it waits or has failed.
         self._scripts: ScriptLink = ScriptLink(self.deliveries, parts)
@@ -109,11 +111,6 @@ class PluginRunner:
         return self.state in (PluginState.START_FAILED, PluginState.MISCONFIGURED)
 
     @property
-    def is_awaited(self) -> bool:
-        """Whether queries wait for the plugin, because `hide_absence` is in effect."""
-        return self._held_queries is not None
-
-    @property
     def since_stall(self) -> float | None:
         """Seconds since the plugin last blocked the daemon; None if it has not done so lately."""
         seconds = self.clock.seconds() - self._tally.stalled_at
@@ -128,34 +125,35 @@ class PluginRunner:
         """Return the plugin's state and counters, as `serfctl plugins` shows them."""
         is_failing = self._policy.is_failing or self._tally.failing_functions
         should_run = self.state in (PluginState.STARTING, PluginState.START_FAILED, *RUNNING)
-        child = self.plugin.child
+        plugin = self.plugin
+        tally = self._tally
         mailbox = self.deliveries.mailbox
         return PluginStats(
-            name=self.plugin.name,
+            name=plugin.name,
             state="failing" if is_failing else SHOWN[self.state],
-            source=self.plugin.source,
-            durable=self.plugin.durable,
-            calls=self._tally.calls,
-            errors=self._tally.errors,
-            timeouts=self._tally.timeouts,
+            source=plugin.source,
+            durable=plugin.durable,
+            calls=tally.calls,
+            errors=tally.errors,
+            timeouts=tally.timeouts,
             merged=mailbox.merged,
-            lost=mailbox.lost + self._tally.dropped,
+            lost=mailbox.lost + tally.dropped,
             waiting=len(mailbox) + len(self.deliveries.ahead) + self._scripts.waiting,
-            seconds=self._tally.seconds,
-            last_error=self._tally.last_error,
-            stalls=self._tally.stalls,
-            stalled_hook=self._tally.stalled_hook,
+            seconds=tally.seconds,
+            last_error=tally.last_error,
+            stalls=tally.stalls,
+            stalled_hook=tally.stalled_hook,
             is_stalling=self.since_stall is not None,
-            own_process=child is not None,
-            pid=0 if child is None else child.pid,
-            restarts=self._tally.restarts,
-            set_aside=self._tally.set_aside,
-            is_bundled=self.plugin.is_bundled,
+            own_process=plugin.child is not None,
+            pid=0 if plugin.child is None else plugin.child.pid,
+            restarts=tally.restarts,
+            set_aside=tally.set_aside,
+            is_bundled=plugin.is_bundled,
             outage=self._policy.outage(self.clock.seconds()) if should_run else "",
             held_up_by=self.deliveries.hold_up.hook,
             hook_error="; ".join(filter(None, dict.fromkeys(self.deliveries.errors))),
-            hooks=tuple(self.plugin.hooks),
-            once=self.plugin.options.once,
+            hooks=tuple(plugin.hooks),
+            once=plugin.options.once,
         )
 
     # Calls that do not wait for events.
@@ -179,14 +177,8 @@ class PluginRunner:
 
     async def await_start(self, limit: float) -> None:
         """Wait until `is_awaited` is false, even if the plugin then fails; at most `limit` s."""
-        held = self._held_queries
-        if held is None:
-            return
-        started = Deferred[None](held.remove)
-        held.append(started)
-        with suppress(TimeoutError):
-            await started.addTimeout(max(0.0, limit), self.clock)
-        await deferLater(self.clock, 0)  # lets the start finish
+        if self.is_awaited:
+            await self._start_ended.wait(limit)
 
     def request(self, call: HookCall, limit: float) -> Deferred[HookResult]:
         """Call a hook of a running plugin immediately. The result is `FAILED` in other states."""
@@ -199,14 +191,6 @@ class PluginRunner:
 
         return self._call(call, limit).addCallback(answered)
 
-    def failed(self, why: str) -> None:
-        """Count an error that the plugin reports itself, and show it as the plugin's last error."""
-        self._tally.failed(why)
-
-    def read_certificates(self) -> None:
-        """Read the TLS certificates of the plugin's ports again, for use in new connections."""
-        self._caller.read_certificates()
-
     # The plugin's life.
 
     def hide_absence(self, node: Agent) -> None:
@@ -214,7 +198,7 @@ class PluginRunner:
 
         Their queries wait for that. Their questions get no answer, and so are repeated.
         """
-        self._held_queries = []
+        self.is_awaited = True
         node.set_starting(self.plugin.name, is_starting=True)
         self._admit_absence = partial(node.set_starting, self.plugin.name, is_starting=False)
 
@@ -283,24 +267,23 @@ class PluginRunner:
         self.state = state
         # Any other state means that the start has ended or been called off: held queries go on.
         if state is not PluginState.STARTING:
-            held, self._held_queries = self._held_queries or [], None
-            for waiter in held:
-                waiter.callback(None)
+            self.is_awaited = False
+            self._start_ended.wake()
 
     def _started(self, result: HookResult) -> None:
         """Enter the state that follows the hook `start`; after a failure, plan the next attempt."""
-        is_started = result.outcome is Outcome.DONE
-        if is_started:
+        if result.is_done:
             self.deliveries.plugin_started()
-        # `drain` was called during the start. A plugin that has started still gets its events.
-        if self.state is PluginState.STOPPING_EARLY:
-            self._enter(PluginState.DRAINING if is_started else PluginState.STOPPED)
-            if is_started:
-                self.deliveries.schedule()
-                self._check_drained()
-            else:
-                self._give_up()
-        elif is_started:
+        # `drain` may have been called meanwhile. A plugin that has started still gets its events.
+        is_stopping = self.state is PluginState.STOPPING_EARLY
+        if is_stopping and result.is_done:
+            self._enter(PluginState.DRAINING)
+            self.deliveries.schedule()
+            self._check_drained()
+        elif is_stopping:
+            self._enter(PluginState.STOPPED)
+            self._give_up()
+        elif result.is_done:
             self._enter(PluginState.RUNNING)
             self._policy.started(self.clock.seconds())
             self._caller.serve(runs=True)
@@ -349,7 +332,7 @@ class PluginRunner:
         _ = self._call(HookCall("reload"), self.hook_timeout).addCallback(self._reloaded, taken)
 
     def _reloaded(self, result: HookResult, taken: Deferred[None]) -> None:
-        if result.outcome is Outcome.DONE:
+        if result.is_done:
             log.info("plugin %s: has taken its new settings", self.plugin.name)
         else:
             if self.state is PluginState.RUNNING:

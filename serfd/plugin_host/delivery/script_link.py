@@ -40,7 +40,11 @@ class ScriptLink:
         self._deliveries = deliveries
         self._tally = parts.tally
         self._plugin = parts.plugin
+        self._book = parts.logbook
         self.forgo_retries = parts.policy.forgo_retries
+        self.abandon = deliveries.abandon
+        self.note_trial = deliveries.note_trial
+        self.note_refusal = deliveries.note_refusal
         self._folder: Path | None = None
         self._written_keys: set[int] = set()
         """The events whose next run a later daemon would know of."""
@@ -56,7 +60,7 @@ class ScriptLink:
 
     def note_overflow(self, dropped: int) -> None:
         """Have `serfctl status` tell of runs that a full queue has dropped."""
-        self._deliveries.logbook.lost += dropped
+        self._book.lost += dropped
 
     # The lanes of scripts.
 
@@ -76,17 +80,17 @@ class ScriptLink:
 
     def busy_lanes(self) -> list[str]:
         """Return the lanes in which a script runs, whoever has started it."""
-        return [run.lane for run in self._deliveries.logbook.running()]
+        return [run.lane for run in self._book.running()]
 
     def read_exits(self) -> None:
         """Learn how the scripts of earlier daemons have ended, before their lanes go on."""
         if self._folder is not None:
             for token, status in exits_in(self._folder).items():
-                self._deliveries.logbook.exits[token] = status
+                self._book.exits[token] = status
 
     def exit_of(self, token: str) -> int | None:
         """Return the exit status of a script that has ended; None if it was cut off."""
-        return self._deliveries.logbook.exits.get(token)
+        return self._book.exits.get(token)
 
     # One event of the plugin `script`, in the order of the steps. `key` is from `take`.
 
@@ -159,7 +163,7 @@ class ScriptLink:
         `event` and `kind` are as for `gave_up`. A run without a record has the key 0. `token` names
         this execution for `exit_of`.
         """
-        book = self._deliveries.logbook
+        book = self._book
         agent = self._plugin.agent
         now = agent.wall_clock()
         what: Logged = UnqueuedEvent(kind, cut(event), now) if isinstance(event, str) else event
@@ -204,13 +208,9 @@ class ScriptLink:
     def run_failed(self, key: int, attempts: int, error: str, *, is_silent: bool) -> None:
         """List an open event's error now, although other runs or a repeat are still to come."""
         if delivery := self._deliveries.open.get(key):
-            self._deliveries.logbook.run_failed(key, attempts, redacted(error))
+            self._book.run_failed(key, attempts, redacted(error))
             if not is_silent:
                 self._deliveries.list_early(delivery, redacted(error))
-
-    def abandon(self, key: int) -> bool:
-        """Start no further script for an event; return whether that is because it was skipped."""
-        return self._deliveries.abandon(key)
 
     def finish(
         self, key: int, state: str, detail: str, *, for_retry: Runs, is_silent: bool, is_lost: bool
@@ -223,7 +223,7 @@ class ScriptLink:
                 key, outcome, detail, for_retry, is_silent=is_silent, is_lost=is_lost
             )
         elif delivery := self._delivery(key):
-            self._deliveries.logbook.outcomes.note(delivery.pending, outcome, detail)
+            self._book.outcomes.note(delivery.pending, outcome, detail)
 
     def _delivery(self, key: int) -> Delivery | None:
         if not self._plugin.options.once:
@@ -250,7 +250,7 @@ class ScriptLink:
         `is_silent` marks the run of a script that may merely have declined the event; it is listed
         apart from the failures.
         """
-        book = self._deliveries.logbook
+        book = self._book
         error = redacted(error)
         self.count_runs(added=0, dropped=int(is_lost))
         now = self._plugin.agent.wall_clock()
@@ -275,10 +275,10 @@ class ScriptLink:
         # From now on, a hook's return no longer counts as the outcome. Bundled plugins begin with
         # this flag set, but a user's copy of one does not.
         self._deliveries.reports_outcomes = True
-        book = self._deliveries.logbook
+        book = self._book
         # An event that was given up stays failed, even if a script that outlasts its hook succeeds.
         is_listed = state == "handled" and not book.is_fire_and_forget and book.failure_of(event)
-        if not is_listed or event in self._deliveries.queued.values():
+        if not is_listed or self.is_queued(event):
             book.outcomes.note(event, OutcomeState(state), redacted(detail))
 
     def note_stderr(self, text: str) -> None:
@@ -291,7 +291,7 @@ class ScriptLink:
             delivery = attempt.delivery
             self._deliveries.list_early(delivery, attempt.error)
             if attempt.hook_error:  # the hook has ended before its script
-                self._deliveries.logbook.amend_error(delivery.pending, delivery.key, attempt.error)
+                self._book.amend_error(delivery.pending, delivery.key, attempt.error)
 
     def claim_only(self, filters: Sequence[str]) -> None:
         """Tell the host the filters of the events for which the plugin has scripts."""
@@ -308,14 +308,6 @@ class ScriptLink:
     def is_queued(self, event: UserEvent) -> bool:
         """Return whether an event still waits in the mailbox, or is under way."""
         return event in self._deliveries.queued.values()
-
-    def note_trial(self, event: UserEvent, *, is_trying: bool) -> None:
-        """With `once`, say whether this member is one of the few that send a postponed event."""
-        self._deliveries.note_trial(event, is_trying=is_trying)
-
-    def note_refusal(self, event: UserEvent, *, is_final: bool) -> None:
-        """With `once`, let few other members try an event that fails here; none if `is_final`."""
-        self._deliveries.note_refusal(event, is_final=is_final)
 
     def was_coalescing(self, event: UserEvent) -> bool:
         """Return whether the last daemon was still coalescing this stored event at its end."""

@@ -217,8 +217,8 @@ class SqliteJournal(Journal):
             for key, content in changes.items():
                 if content is None:
                     self._stored_keys.discard(key)
-                if content is None and type(key) is int:
-                    self._stored_keys.discard(FateOf(key))
+                    if type(key) is int:
+                        self._stored_keys.discard(FateOf(key))
             self._watch_files()
         return failure
 

@@ -39,16 +39,16 @@ from serfd.system.storage.full_disk import write_failure
 from serfd.system.storage.open_files import DatabaseFiles
 
 _VERSION = 1
-_SERVICES_VERSION = 1
-"""The first field of each row in the table `services`."""
-_CHANGES_VERSION = 1
-"""The first field of a change of instances."""
-_CHOSEN_VERSION = 1
-"""The first field of a user event for chosen members."""
-_MARKS_VERSION = 1
-"""The first field of each row in the table `marks`."""
-_FATES_VERSION = 1
-"""The first field of each row in the table `fates`."""
+_ROW_VERSION = 1
+"""The first field of each row in the tables `services`, `marks` and `fates`. In `letters`, it
+follows the kind of a change of instances, and of a user event for chosen members."""
+_PRAGMAS = (
+    "PRAGMA locking_mode = EXCLUSIVE",
+    "PRAGMA page_size = 1024",  # each commit writes whole pages
+    "PRAGMA journal_mode = WAL",
+    "PRAGMA synchronous = NORMAL",
+    "PRAGMA secure_delete = ON",
+)
 _ADD_FATES = (
     "CREATE TABLE IF NOT EXISTS fates (key INTEGER PRIMARY KEY, body BLOB NOT NULL)",
     # As a trigger, it also runs after a rollback, so no event gets the fate of a former one.
@@ -262,11 +262,8 @@ class JournalFile:
             self._path, isolation_level=None, timeout=0.0, check_same_thread=False
         )
         try:
-            database.execute("PRAGMA locking_mode = EXCLUSIVE")
-            database.execute("PRAGMA page_size = 1024")  # each commit writes whole pages
-            database.execute("PRAGMA journal_mode = WAL")
-            database.execute("PRAGMA synchronous = NORMAL")
-            database.execute("PRAGMA secure_delete = ON")
+            for pragma in _PRAGMAS:
+                database.execute(pragma)
             (version,) = database.execute("PRAGMA user_version").fetchone()
             # A new file has the version 0.
             if version not in (0, _VERSION):
@@ -329,7 +326,8 @@ class JournalFile:
             place = self._place_of(row.key)
             if content is None:
                 return [("DELETE FROM fates WHERE key = ?", (place,))]
-            return [("INSERT OR REPLACE INTO fates VALUES (?, ?)", (place, _encode_fate(content)))]
+            body = _pack(_ROW_VERSION, msgspec.to_builtins(content))
+            return [("INSERT OR REPLACE INTO fates VALUES (?, ?)", (place, body))]
         assert not isinstance(content, Fate | bytes)
         return _statements(self._place_of(row), content)
 
@@ -348,7 +346,7 @@ def _is_disk_fault(error: OSError | sqlite3.Error) -> bool:
 def _statements(row: int, pending: Pending | Mark | None) -> list[_Statement]:
     """Return the statements that store an event or a mark in a row, or with None remove the row."""
     if isinstance(pending, Mark):
-        body = msgpack.packb([_MARKS_VERSION, pending.ltime])
+        body = _pack(_ROW_VERSION, pending.ltime)
         # A row with this key marks the same event, perhaps in the form of a later release.
         return [(_ADD_MARKS, ()), ("INSERT OR IGNORE INTO marks VALUES (?, ?)", (row, body))]
     # A mark is removed. Its table may not exist yet.
@@ -361,7 +359,7 @@ def _statements(row: int, pending: Pending | Mark | None) -> list[_Statement]:
     if not any(member.services for member in members):
         return [letter]
     services = msgspec.to_builtins([member.services for member in members], enc_hook=dict)
-    body = msgpack.packb([_SERVICES_VERSION, services], unicode_errors="surrogateescape")
+    body = _pack(_ROW_VERSION, services)
     return [
         *((statement, ()) for statement in _ADD_SERVICES),
         letter,
@@ -376,33 +374,43 @@ def _rows_of(table: str, database: sqlite3.Connection) -> dict[Any, bytes]:
     return dict(database.execute(f"SELECT key, body FROM {table}"))
 
 
-def _encode_fate(fate: object) -> bytes:
-    fields = [_FATES_VERSION, msgspec.to_builtins(fate)]
+def _pack(*fields: object) -> bytes:
+    # Names from the network may hold bytes that are not UTF-8.
     packed: bytes = msgpack.packb(fields, unicode_errors="surrogateescape")
     return packed
 
 
+def _unpack(body: bytes) -> Any:
+    return msgpack.unpackb(body, unicode_errors="surrogateescape")
+
+
+def _after_version(fields: Sequence[Any]) -> list[Any]:
+    """Return the fields that follow a row's version. Raises ValueError for another version."""
+    version, *others = fields
+    if version != _ROW_VERSION:
+        raise ValueError(f"version {version}, expected {_ROW_VERSION}")
+    return others
+
+
 def _fate(body: bytes) -> Fate:
     """Return a stored fate. Raises `_UNREADABLE`."""
-    version, fields = msgpack.unpackb(body, unicode_errors="surrogateescape")
-    if version != _FATES_VERSION:
-        raise ValueError(f"version {version}, expected {_FATES_VERSION}")
+    (fields,) = _after_version(_unpack(body))
     return msgspec.convert(fields, Fate)
 
 
 def _mark(key: int, body: bytes) -> Mark:
     """Return a stored mark. Raises `_UNREADABLE`."""
-    version, ltime = msgspec.convert(msgpack.unpackb(body), tuple[int, int])
-    if version != _MARKS_VERSION or key >= 0:
-        raise ValueError(f"version {version}, expected {_MARKS_VERSION} and a negative key")
+    version, ltime = msgspec.convert(_unpack(body), tuple[int, int])
+    if version != _ROW_VERSION or key >= 0:
+        raise ValueError(f"version {version}, expected {_ROW_VERSION} and a negative key")
     return Mark(ltime)
 
 
 def _with_services(event: Pending, body: bytes) -> MemberEvent:
     """Give an event's members the services that were stored for them. Raises `_UNREADABLE`."""
-    version, stored = msgpack.unpackb(body, unicode_errors="surrogateescape")
-    if version != _SERVICES_VERSION or not isinstance(event, MemberEvent):
-        raise ValueError(f"version {version}, expected {_SERVICES_VERSION} and a change of members")
+    version, stored = _unpack(body)
+    if version != _ROW_VERSION or not isinstance(event, MemberEvent):
+        raise ValueError(f"version {version}, expected {_ROW_VERSION} and a change of members")
     services = msgspec.convert(stored, list[tuple[Service, ...]])
     whole = tuple(
         msgspec.structs.replace(member, services=own)
@@ -414,21 +422,17 @@ def _with_services(event: Pending, body: bytes) -> MemberEvent:
 
 def encode(pending: Pending) -> bytes:
     """Return an event as it is stored, without the services of its members."""
-    fields: list[Any]
     match pending:
         case MemberEvent(kind, members, before):
-            fields = [kind.value, _rows(members), _rows(before)]
+            return _pack(kind.value, _rows(members), _rows(before))
         case ServiceEvent(changes):
-            fields = ["services", _CHANGES_VERSION, [_change_row(change) for change in changes]]
+            return _pack("services", _ROW_VERSION, list(map(_change_row, changes)))
         case UserEvent(ltime, name, payload, coalesce, envelope):
-            fields = ["user", ltime, name, payload, coalesce]
             if envelope:
-                fields = ["chosen", _CHOSEN_VERSION, ltime, name, payload, coalesce, envelope]
+                return _pack("chosen", _ROW_VERSION, ltime, name, payload, coalesce, envelope)
+            return _pack("user", ltime, name, payload, coalesce)
         case Lost(count):
-            fields = ["lost", count]
-    # Names from the network may hold bytes that are not UTF-8.
-    packed: bytes = msgpack.packb(fields, unicode_errors="surrogateescape")
-    return packed
+            return _pack("lost", count)
 
 
 def decode(body: bytes) -> Pending:
@@ -436,21 +440,16 @@ def decode(body: bytes) -> Pending:
 
     Raises ValueError, TypeError, KeyError or msgpack's UnpackException if `body` is not one.
     """
-    kind, *fields = msgpack.unpackb(body, unicode_errors="surrogateescape")
+    kind, *fields = _unpack(body)
     match kind:
         case "user":
             # An envelope that 0.16.0 has stored as the name stays closed: nobody has checked it.
             ltime, name, payload, coalesce = fields
             return UserEvent(ltime, name, payload, coalesce)
         case "chosen":
-            version, *parts = fields
-            if version != _CHOSEN_VERSION:
-                raise ValueError(f"version {version}, expected {_CHOSEN_VERSION}")
-            return UserEvent(*parts)
+            return UserEvent(*_after_version(fields))
         case "services":
-            version, changes = fields
-            if version != _CHANGES_VERSION:
-                raise ValueError(f"version {version}, expected {_CHANGES_VERSION}")
+            (changes,) = _after_version(fields)
             return ServiceEvent(tuple(map(_change, changes)))
         case "lost":
             (count,) = fields

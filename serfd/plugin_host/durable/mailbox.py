@@ -10,7 +10,6 @@ rejoined and knows the members.
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection
-from functools import partial
 from itertools import islice
 
 from msgspec.structs import replace
@@ -129,10 +128,6 @@ class DurableMailbox(Mailbox):
         self.journal.change(entries)
         if not keeping.any_user_events:
             self.journal.change(self._held.clear())
-
-    def stored(self) -> list[tuple[int, Pending, Fate]]:
-        """Return each waiting event with its key and its fate."""
-        return [(key, event, self.fate_of(key)) for key, event in self.items()]
 
     def resume_without(self, keys: Collection[int]) -> None:
         """Remove the events that an earlier daemon has left and that do not run; free the rest."""
@@ -280,8 +275,8 @@ class DurableMailbox(Mailbox):
 
     def _allow(self, keys: Collection[int]) -> Deferred[str]:
         if self._keeping.marks:
-            mark = partial(replace, allowed_in=self._allowed_fate.allowed_in)
-            self._set_fates({key: mark(self.fate_of(key)) for key in keys})
+            boot = self._allowed_fate.allowed_in
+            self._set_fates({key: replace(self.fate_of(key), allowed_in=boot) for key in keys})
         return self.journal.synced()
 
     def _disallow(self, keys: Collection[int]) -> None:
@@ -290,12 +285,10 @@ class DurableMailbox(Mailbox):
 
     def _unmark(self, key: int) -> None:
         fate = self.fate_of(key)
-        if key in self._permits:
-            if HOOK in fate.runs:
-                self._set_fates({key: self._allowed_fate}, may_wait=True)
-        elif HOOK in fate.runs:
-            self._set_fates({key: UNTOUCHED}, may_wait=True)
-        elif fate.allowed_in:
+        has_permit = key in self._permits
+        if HOOK in fate.runs:
+            self._set_fates({key: self._allowed_fate if has_permit else UNTOUCHED}, may_wait=True)
+        elif fate.allowed_in and not has_permit:
             self._set_fates({key: Fate(fate.runs)}, may_wait=True)
 
     # The journal.

@@ -5,6 +5,7 @@ and its `Fate` says that it is allowed to begin. In a burst, one sync serves man
 """
 
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
 from itertools import islice
 
 from twisted.internet.defer import Deferred
@@ -22,32 +23,22 @@ UNUSED_FOR = 1.0
 """Seconds after which unused permits are withdrawn, or a power cut would list them as begun."""
 
 
+@dataclass(eq=False, repr=False)
 class Permits:
     """Events are named by their keys in the mailbox."""
 
-    def __init__(
-        self,
-        clock: IReactorTime,
-        *,
-        user_events: Iterable[int],
-        allow: Callable[[Collection[int]], Deferred[str]],
-        disallow: Callable[[Collection[int]], None],
-    ) -> None:
-        """Begin without permits.
+    _clock: IReactorTime
+    user_events: Iterable[int]
+    """A live view of the mailbox's user events, the oldest first."""
+    allow: Callable[[Collection[int]], Deferred[str]]
+    """Marks these events, and fires when that is synced or the disk has failed."""
+    disallow: Callable[[Collection[int]], None]
+    """Removes those marks."""
 
-        Args:
-            clock: the reactor.
-            user_events: a live view of the mailbox's user events, the oldest first.
-            allow: marks these events, and fires when that is synced or the disk has failed.
-            disallow: removes those marks.
-        """
-        self._clock = clock
-        self._user_events = user_events
-        self._allow = allow
-        self._disallow = disallow
+    def __post_init__(self) -> None:
         self._syncs = Bucket(SYNCS_RATE, SYNCS_BURST)
-        self._next_sync = Timer(clock, lambda: self._sync(BATCH_MAX))
-        self._expiry = Timer(clock, self._withdraw)
+        self._next_sync = Timer(self._clock, lambda: self._sync(BATCH_MAX))
+        self._expiry = Timer(self._clock, self._withdraw)
         self._wanted_key = 0
         self._syncing: set[int] | None = None
         self._unused: set[int] = set()
@@ -99,10 +90,10 @@ class Permits:
         self._withdraw()
 
     def _sync(self, count: int) -> None:
-        following = (key for key in self._user_events if key >= self._wanted_key)
+        following = (key for key in self.user_events if key >= self._wanted_key)
         self._syncing = set(islice((key for key in following if key not in self), count))
         self._used_since_sync = 0
-        _ = self._allow(sorted(self._syncing)).addCallback(self._synced)
+        _ = self.allow(sorted(self._syncing)).addCallback(self._synced)
 
     def _synced(self, _: str) -> None:
         self._unused |= self._syncing or set()
@@ -117,4 +108,4 @@ class Permits:
         self._expiry.cancel()
         unused, self._unused = self._unused, set()
         self._used_since_sync = 0
-        self._disallow(unused)
+        self.disallow(unused)

@@ -16,8 +16,10 @@ class Tasks(Protocol):
     """The name of the plugin's threads."""
     has_stopped: bool
     """Whether the plugin has stopped, so that its timers are dropped."""
-    run: Callable[[HookCall, Callable[[], object]], object]
-    """Runs a callback, or a step of a task, that belongs to a call; never raises."""
+
+    @property
+    def run(self) -> Callable[[HookCall, Callable[[], object]], object]:
+        """Runs a callback, or a step of a task, that belongs to a call; never raises."""
 
     def adopt(self, task: "asyncio.Task[Any]", call: HookCall) -> None:
         """Take charge of a task that the plugin has created during a call."""

@@ -13,6 +13,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
+from msgspec import Struct
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
@@ -32,37 +33,25 @@ LOOK_INTERVAL = 1.0
 """Seconds between two looks at whether such an error has been awaited."""
 
 
-class PluginTasks:
+class PluginTasks(Struct, eq=False):
     """Starts a plugin's coroutines, reports the errors that nobody awaits, and ends them all."""
 
-    def __init__(
-        self,
-        loop: GuestLoop,
-        pool: str,
-        run: Callable[[HookCall, Callable[[], object]], object],
-        failed: Callable[[HookCall, BaseException], None],
-    ) -> None:
-        """`run` runs and measures a step that belongs to a call; `failed` reports an error.
-
-        `pool` names the plugin's threads.
-        """
-        self._loop = loop
-        self.pool = pool
-        self.run = run
-        self._failed = failed
-        self._unfinished_own_tasks: dict[AnyTask, None] = {}
-        # Set by `HookCaller` when the plugin stops for good; the loop then drops its timers.
-        self.has_stopped = False
+    _loop: GuestLoop
+    pool: str
+    """Names the plugin's threads."""
+    run: Callable[[HookCall, Callable[[], object]], object]
+    """Runs and measures a step that belongs to a call."""
+    _failed: Callable[[HookCall, BaseException], None]
+    """Reports an error."""
+    # Set by `HookCaller` when the plugin stops for good; the loop then drops its timers.
+    has_stopped: bool = False
+    _unfinished_own_tasks: dict[AnyTask, None] = {}
 
     def start(self, awaitable: Awaitable[T], call: HookCall) -> "Deferred[T]":
         """Like `Deferred.fromCoroutine`, but the coroutine may also use asyncio."""
         context = copy_context()
-        self.owner(call).take_over(context)
+        Owner(self, call).take_over(context)
         return _StartedTask(awaitable, self._loop, context).result
-
-    def owner(self, call: HookCall) -> Owner:
-        """Return the owner of the tasks and callbacks that are created during a call."""
-        return Owner(self, call)
 
     def adopt(self, task: AnyTask, call: HookCall) -> None:
         """Keep a task that the plugin has created during a call."""
@@ -114,9 +103,8 @@ class _StartedTask:
     def __init__(self, awaitable: Awaitable[Any], loop: GuestLoop, context: Context) -> None:
         self._loop = loop
         self._has_ended = False
-        self._receiver = self._new_receiver()
-        """The Deferred that gets the outcome. Each cancellation uses one up and makes another."""
-        self.result = self._receiver
+        self.result = self._receiver = self._new_receiver()
+        """The receiver gets the outcome. Each cancellation uses one up and makes another."""
         self._steps = Steps(self._run(awaitable), loop)
         """Lets the task await Deferreds; its `wait` stands for the one that is awaited now."""
         # The task's first step runs right here.

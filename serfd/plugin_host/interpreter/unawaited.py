@@ -5,6 +5,7 @@ be days later, and without the plugin's name.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import wraps
 from typing import Any, TypeVar
 from weakref import ref
@@ -53,18 +54,18 @@ def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred
     return call
 
 
+@dataclass(eq=False, repr=False)
 class _FailedCall:
     """Reports an unhandled failure at once if the plugin has dropped the Deferred.
 
     Otherwise it waits for `UNAWAITED_TIME`, or until the plugin stops.
     """
 
-    def __init__(self, agent: Any, method: str, failure: Failure) -> None:
-        self._agent = agent
-        self._method = method
-        self._failure = failure
-        self._unhandled: Any = None
-        """Twisted's record of the failure. It outlives the Deferred, so Twisted reports nothing."""
+    _agent: Any
+    _method: str
+    _failure: Failure
+    _unhandled: Any = None
+    """Twisted's record of the failure. It outlives the Deferred, so Twisted reports nothing."""
 
     def look(self, result: "Deferred[Any]") -> None:
         self._unhandled = getattr(result, "_debugInfo", None)

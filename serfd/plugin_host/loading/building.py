@@ -145,15 +145,16 @@ class Prepared(Struct):
 
 def prepare(found: Found, table: Mapping[str, Any], options: PluginOptions) -> Prepared:
     """Import and check a plugin. Raises ConfigError."""
+    name = found.name
     if not found.is_bundled:
         collect_all_fields()
-    if isinstance(found, PluginFile) and not found.is_bundled:
-        adopt_logger(found.module_name, found.name)  # already for the records of its import
+        if isinstance(found, PluginFile):
+            adopt_logger(found.module_name, name)  # already for the records of its import
     definition, module = found.load()
     if not found.is_bundled:
         home = definition.__name__ if isinstance(definition, ModuleType) else definition.__module__
-        adopt_logger(home, found.name)
-    check_hooks(found.name, definition)
+        adopt_logger(home, name)
+    check_hooks(name, definition)
     # Warn of functions that look like hooks but are never called.
     if isinstance(found, PluginFile):
         # Parsing the bundled files again would only slow down the start.
@@ -161,11 +162,11 @@ def prepare(found: Found, table: Mapping[str, Any], options: PluginOptions) -> P
     else:
         warnings = _warnings_of_installed(found, definition)
     for warning in warnings:
-        log.warning("plugin %s: %s", found.name, warning)
-    settings = typed_settings(found.name, definition, table)
+        log.warning("plugin %s: %s", name, warning)
+    settings = typed_settings(name, definition, table)
     check_tls_files(found, settings)
     make = (
-        constructor(found.name, definition, settings)
+        constructor(name, definition, settings)
         if isinstance(definition, type)
         else lambda agent: ModulePlugin(definition)
     )
@@ -202,19 +203,20 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
     Raises ConfigError if the plugin's code fails, or a hook does not match its specification.
     """
     found = prepared.found
+    name = found.name
     # A plugin's own process was given only the options that could be read before the import.
     agent._options = read_options(
-        found.name, prepared.table, prepared.options, settings=prepared.setting_names
+        name, prepared.table, prepared.options, settings=prepared.setting_names
     )
     source = (found.as_imported() if isinstance(found, InstalledPlugin) else found).source
-    plugin: object = run_plugin_code(lambda: prepared.make(agent), f"plugin {found.name!r}", found)
+    plugin: object = run_plugin_code(lambda: prepared.make(agent), f"plugin {name!r}", found)
     try:
-        hooks = hooks_of(plugin, found.name)
+        hooks = hooks_of(plugin, name)
     except PluginValidationError as error:
-        raise ConfigError(f"plugin {found.name!r}: {error}") from None
-    log.info("plugin %s: loaded from %s", found.name, source)
+        raise ConfigError(f"plugin {name!r}: {error}") from None
+    log.info("plugin %s: loaded from %s", name, source)
     return LoadedPlugin(
-        name=found.name,
+        name=name,
         source=source,
         found=found,
         table=prepared.table,

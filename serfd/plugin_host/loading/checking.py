@@ -130,14 +130,15 @@ def _check_arguments(
 
     `static` is the attribute as its class or module stores it, such as a `staticmethod` object.
     """
-    parameters = list(signature_of(getattr(static, "__func__", static)).parameters.values())
+    function = getattr(static, "__func__", static)
+    parameters = list(signature_of(function).parameters.values())
     is_method = isinstance(definition, type) and not isinstance(static, staticmethod)
     if hook == NEEDED_PERMISSIONS:
         if is_method and not isinstance(static, classmethod):
             raise ConfigError(
                 f"{place}: {attribute} is called without an instance; add @staticmethod"
             )
-        if inspect.iscoroutinefunction(getattr(static, "__func__", static)):
+        if inspect.iscoroutinefunction(function):
             raise ConfigError(f"{place}: {attribute} cannot be a coroutine")
     if is_method:
         if not parameters or parameters[0].name in HOOKS[hook]:
@@ -194,9 +195,7 @@ def constructor(name: str, make: type, settings: Struct | None) -> Callable[[obj
         signature.bind(None, *given.values())
         return lambda agent: make(agent, *given.values())
     if signature.parameters.keys() <= given.keys():
-        return lambda agent: make(
-            **{parameter: given[parameter] for parameter in signature.parameters}
-        )
+        return lambda agent: make(**given) if signature.parameters else make()
     wants_settings = not signature.parameters.keys().isdisjoint(_FOR_SETTINGS)
     advice = _settings_hint(make) if wants_settings and not given else _beside_hint(make)
     place = _place(inspect.getattr_static(make, "__init__"))

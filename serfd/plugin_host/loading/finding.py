@@ -33,9 +33,7 @@ from serfd.plugin_host.loading.installed_packages import (
 from serfd.plugin_host.loading.mistakes import IMPORT_HOOKIMPL, advice_for, own_line
 from serfd.plugin_host.loading.other_writers import other_writers
 from serfd.plugin_host.loading.plugin_folders import (
-    Stamp,
     entries_of,
-    hash_of,
     libraries_hash,
     stamps_of,
 )
@@ -101,7 +99,7 @@ class PluginFile(Struct, frozen=True):
     @property
     def module_name(self) -> str:
         """The plugin's name in `sys.modules`; it changes with the code, so versions never mix."""
-        return f"serfd_plugin_{self.path.stem.replace('-', '_')}_{self.digest[:16]}"
+        return f"serfd_plugin_{self.path.stem.replace('-', '_')}_{self.digest}"
 
     @property
     def home(self) -> str:
@@ -256,14 +254,14 @@ class Places:
             path = _in_folder(folder, file)
             if path is not None:
                 return _read(name, path, "plugin_dirs")
-        installed = [entry_point for entry_point in self._entry_points if entry_point.name == file]
+        installed = [
+            InstalledPlugin.of(name, entry) for entry in self._entry_points if entry.name == file
+        ]
         if len(installed) > 1:
-            both = " and ".join(
-                sorted(InstalledPlugin.of(name, entry_point).source for entry_point in installed)
-            )
+            both = " and ".join(sorted(plugin.source for plugin in installed))
             raise ConfigError(f"plugin {file!r} is offered twice: by {both}")
-        for entry_point in installed:
-            return InstalledPlugin.of(name, entry_point)
+        if installed:
+            return installed[0]
         path = _in_folder(self._bundled, file)
         if path is not None:
             return structs.replace(_read(name, path, "comes with serfd"), is_bundled=True)
@@ -389,12 +387,13 @@ def _read(name: str, path: Path, origin: str) -> PluginFile:
         files = [entry for entry in entries if not os.path.isdir(entry)]
         # A linked directory may have modules for others, whose faults are not the plugin's.
         stamps = {
-            str(file): Stamp(hash(_source(file)))
+            str(file): hash(_source(file))
             for file in files
             if file.suffix == ".py" and file.parent.resolve().is_relative_to(path.resolve())
         }
         stamps |= stamps_of([file for file in files if str(file) not in stamps])
-        return PluginFile(name, source, path, content, hash_of(stamps), tuple(map(str, ignored)))
+        version = hash(frozenset(stamps.items()))
+        return PluginFile(name, source, path, content, version, tuple(map(str, ignored)))
     except OSError as error:
         raise _unreadable(name, path, error) from None
 

@@ -61,13 +61,9 @@ def _may_have(place: str, group: bytes) -> bool:
         names = os.listdir(place)
     except OSError:
         return os.path.isfile(place)  # an archive
-    folders = (name for name in names if name.lower().endswith(("dist-info", "egg-info")))
-    return any(group in _entry_points_in(os.path.join(place, folder)) for folder in folders)
-
-
-def _entry_points_in(folder: str) -> bytes:
-    try:
-        with open(os.path.join(folder, "entry_points.txt"), "rb") as file:
-            return file.read()
-    except OSError:
-        return b""
+    for name in names:
+        if name.lower().endswith(("dist-info", "egg-info")):
+            with suppress(OSError):
+                if group in Path(place, name, "entry_points.txt").read_bytes():
+                    return True
+    return False

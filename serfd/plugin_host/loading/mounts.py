@@ -31,7 +31,7 @@ class Mounts:
             lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
         except OSError:
             lines = []
-        self._all = [_parsed(line) for line in lines]
+        self._all = list(map(_parsed, lines))
 
     def of(self, path: Path) -> Mount | None:
         """Return the mount that contains `path`, if known. No symbolic link may be above `path`."""

@@ -1,18 +1,18 @@
 """Finds the files in a plugin's folder, and tells whether a user has changed them.
 
 A reload imports a plugin again if the version of its folder has changed. That number is a hash of
-the `Stamp`s of its modules and of its other files, the data files.
+the stamps of its modules and of its other files, the data files. A *stamp* is a hash of a file's
+content if that was read, and otherwise of its size and the time of its last change.
 """
 
 import logging
 import os
 import re
 import stat
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, islice
 from pathlib import Path
-from typing import NamedTuple
 
 from serfd.base.user_files import is_litter
 
@@ -29,15 +29,6 @@ _IGNORED_IF_CONTAINS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
 """The marks of virtual environments and of caches."""
 
 log = logging.getLogger("serfd.hooks.loader")
-
-
-class Stamp(NamedTuple):
-    """What is compared of a file: its content if that was read, else its size and time."""
-
-    content: int | None
-    """A hash of the file's content; None if the file was not read."""
-    status: int = 0
-    """A hash of its size and the time of its last change."""
 
 
 def entries_of(folder: Path) -> tuple[list[Path], list[Path]]:
@@ -57,32 +48,22 @@ def entries_of(folder: Path) -> tuple[list[Path], list[Path]]:
     return entries, ignored
 
 
-def stamps_of(paths: Iterable[Path]) -> dict[str, Stamp]:
+def stamps_of(paths: Iterable[Path]) -> dict[str, int]:
     """Return the stamp of each of a plugin's data files, by its path."""
     stamps = {}
     room = COMPARED_TOTAL_MAX
     for path in paths:
-        stamp = Stamp(None)
+        stamp = 0
         with suppress(OSError):
             status = path.stat()
             if stat.S_ISREG(status.st_mode):
-                stamp = Stamp(None, hash((status.st_size, status.st_mtime_ns)))
+                stamp = hash((status.st_size, status.st_mtime_ns))
                 if status.st_size <= min(COMPARED_SIZE_MAX, room):
                     room -= status.st_size
                     with path.open("rb") as file:
-                        stamp = stamp._replace(content=hash(file.read(status.st_size)))
+                        stamp = hash(file.read(status.st_size))
         stamps[str(path)] = stamp
     return stamps
-
-
-def hash_of(files: Mapping[str, Stamp]) -> int:
-    """Return a hash of these files' paths and contents, or size and time if they were not read."""
-    return hash(
-        frozenset(
-            (path, stamp.status if stamp.content is None else stamp.content)
-            for path, stamp in files.items()
-        )
-    )
 
 
 def libraries_hash(folders: Iterable[str]) -> int:

@@ -10,6 +10,7 @@ over.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred
 
@@ -21,17 +22,19 @@ from serfd.plugin_host.once.poller import Poller
 from serfd.system.net.timer import Timer
 
 
+@dataclass(eq=False, repr=False)
 class AbsentMembers:
     """Does nothing until `begin` is called."""
 
-    def __init__(self, agent: Agent, poller: Poller, report: Callable[[MemberEvent], None]) -> None:
-        """`report` takes the failure of the absent members."""
-        self._agent = agent
-        self._poller = poller
-        self._report = report
-        self._timer = Timer(agent.reactor, self._look)
-        self._due_at = agent.reactor.seconds() + MEETING_TIME
-        self._has_asked = False
+    _agent: Agent
+    _poller: Poller
+    _report: Callable[[MemberEvent], None]
+    """Takes the failure of the absent members."""
+    _has_asked: bool = False
+
+    def __post_init__(self) -> None:
+        self._timer = Timer(self._agent.reactor, self._look)
+        self._due_at = self._agent.reactor.seconds() + MEETING_TIME
         self._reported_elsewhere: set[str] = set()
 
     def begin(self) -> None:

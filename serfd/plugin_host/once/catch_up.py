@@ -5,11 +5,11 @@ n2 misses that news, and without asking would list v1 as failed for ever.
 """
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
-from serfd.events import UserEvent
 from serfd.plugin_host.delivery.logbook import SUPERSEDED, Logbook
 from serfd.plugin_host.once.ledger import PAUSE, Ledger
 from serfd.plugin_host.once.poller import TOLD_MAX, Poller
@@ -20,29 +20,23 @@ ROUNDS_MAX = 10
 event that this member has missed may still be running elsewhere, or wait for its retries."""
 
 
+@dataclass(eq=False, repr=False)
 class CatchUp:
     """Sends nothing unless user events are listed as failed, and a member has joined lately."""
 
-    def __init__(
-        self,
-        agent: Agent,
-        book: Logbook,
-        ledger: Ledger,
-        poller: Poller,
-        *,
-        learned: Callable[[], None],
-    ) -> None:
-        """`learned` is called when the ledger may have new receipts."""
-        self._agent = agent
-        self._book = book
-        self._ledger = ledger
-        self._poller = poller
-        self._learned = learned
-        self._timer = Timer(agent.reactor, self._begin_round)
+    _agent: Agent
+    _book: Logbook
+    _ledger: Ledger
+    _poller: Poller
+    _learned: Callable[[], None]
+    """Is called when the ledger may have new receipts."""
+    _rounds: int = 0
+    _is_asking: bool = False
+    _has_stopped: bool = False
+
+    def __post_init__(self) -> None:
+        self._timer = Timer(self._agent.reactor, self._begin_round)
         self._joined_unanswered: set[str] = set()
-        self._rounds = 0
-        self._is_asking = False
-        self._has_stopped = False
 
     def met(self, members: Iterable[str]) -> None:
         """Ask these members soon, since they may know more than this one."""
@@ -56,13 +50,6 @@ class CatchUp:
         """Ask no more."""
         self._has_stopped = True
         self._timer.cancel()
-
-    def _may_yet_be_superseded(self) -> bool:
-        """Return whether a failed user event is not known to be superseded."""
-        return any(
-            isinstance(event, UserEvent) and failure.outdated != SUPERSEDED
-            for event, failure in self._book.failed.values()
-        )
 
     def _begin_round(self) -> None:
         self._is_asking = True
@@ -83,7 +70,7 @@ class CatchUp:
         self._joined_unanswered |= found.silent
         self._book.outdate(found.superseded, SUPERSEDED)
         self._learned()
-        if (self._joined_unanswered or self._may_yet_be_superseded()) and self._rounds < ROUNDS_MAX:
+        if (self._joined_unanswered or self._book.supersedable_names) and self._rounds < ROUNDS_MAX:
             self._timer.set(PAUSE * 2**self._rounds)
         else:
             self._joined_unanswered.clear()

@@ -84,19 +84,20 @@ class ChangeHistory:
         """Note an event; return those of its items that need a call."""
         # An update with the same address and tags only says that a member's services have arrived.
         unchanged = {_item(_UPDATE, member, now).digest for member in event.before}
+        kind = event.kind
         news = []
         for member in event.members:
             # A member without a time of its status was alive before this node met the cluster. That
             # is no news, nor is this node's join.
-            if event.kind is _JOIN and (member.since is None or member.name == self._own_name):
+            if kind is _JOIN and (member.since is None or member.name == self._own_name):
                 self.found(member, now)
-            elif event.kind is not _UPDATE and member.name == self._own_name:
+            elif kind is not _UPDATE and member.name == self._own_name:
                 continue  # the others report this node's leave
-            elif _item(event.kind, member, now).digest not in unchanged:
-                item = self.add(event.kind, member, now)
+            elif _item(kind, member, now).digest not in unchanged:
+                item = self.add(kind, member, now)
                 news.append(item)
-                item.may_be_false_failure = may_be_cut_off and event.kind is _FAILED
-                if event.kind is _JOIN:
+                item.may_be_false_failure = may_be_cut_off and kind is _FAILED
+                if kind is _JOIN:
                     # The join delivers the address and tags too, so they need no separate call.
                     self._note_state(_item(_UPDATE, member, now))
         return news

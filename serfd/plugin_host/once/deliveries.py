@@ -27,7 +27,7 @@ from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
 from serfd.plugin_host.delivery.logbook import SUPERSEDED, id_of
 from serfd.plugin_host.delivery.logbook_entries import Ending, Logged
 from serfd.plugin_host.delivery.plugin_state import DELIVERING, ENDING
-from serfd.plugin_host.hook_calls import HookResult, Outcome, call_for, hook_of
+from serfd.plugin_host.hook_calls import HookResult, call_for, hook_of
 from serfd.plugin_host.once.gate import Gate, Shared
 from serfd.plugin_host.once.messages import Refusal
 
@@ -39,7 +39,7 @@ class OnceDeliveries(Deliveries):
 
     def __init__(self, gate: Gate, parts: DeliveryParts) -> None:
         super().__init__(parts)
-        self._gate = gate
+        self.gate = gate
         self.outcomes = gate.outcomes
         self._turned_away_at = inf
         """When the gate began to turn the oldest event away, in the reactor's seconds."""
@@ -60,11 +60,6 @@ class OnceDeliveries(Deliveries):
         return waited if self._timer.is_set and waited >= 0 else None
 
     @property
-    def gate(self) -> Gate:
-        """The gate through which the plugin's events pass."""
-        return self._gate
-
-    @property
     def is_drained(self) -> bool:
         """Whether no event waits, neither in the mailbox nor at the gate."""
         return self.under_way is None and super().is_drained
@@ -73,7 +68,7 @@ class OnceDeliveries(Deliveries):
     def errors(self) -> list[str]:
         """The errors of the hooks that keep failing, even if others then handle their events."""
         return super().errors + (
-            [self._tally.last_error] if self._gate.standing.keeps_failing else []
+            [self._tally.last_error] if self.gate.standing.keeps_failing else []
         )
 
     def plugin_stopped(self) -> None:
@@ -87,19 +82,19 @@ class OnceDeliveries(Deliveries):
 
     def note_trial(self, event: UserEvent, *, is_trying: bool) -> None:
         """Let the gate tell the other members whether a webhook here keeps sending an event."""
-        self._gate.note_refusal(event, Refusal.TRYING if is_trying else Refusal.NONE)
+        self.gate.note_refusal(event, Refusal.TRYING if is_trying else Refusal.NONE)
 
     def note_refusal(self, event: UserEvent, *, is_final: bool) -> None:
         """Let the gate tell the other members that a webhook has given an event up."""
-        self._gate.note_refusal(event, Refusal.FINAL if is_final else Refusal.GIVEN_UP)
+        self.gate.note_refusal(event, Refusal.FINAL if is_final else Refusal.GIVEN_UP)
 
     def put(self, event: MemberEvent | ServiceEvent | UserEvent) -> None:
         """Let an event wait in the mailbox, without the members that need no call."""
         if type(event) is MemberEvent:
             if event.kind is MemberEventKind.JOIN:
                 # Members that join may have receipts for events that have failed here: ask them.
-                self._gate.catch_up.met(member.name for member in event.members)
-            news = self._gate.view.news_in(event)
+                self.gate.catch_up.met(member.name for member in event.members)
+            news = self.gate.view.news_in(event)
             # A webhook's member events pass the gate by, because it shares them out itself.
             if self._keeping.posted is None:
                 event = news
@@ -108,11 +103,6 @@ class OnceDeliveries(Deliveries):
         super().put(event)
 
     # For the gate.
-
-    @property
-    def hook_timeout(self) -> float:
-        """Seconds that one call of a hook may take."""
-        return self._hook_timeout
 
     @property
     def can_run(self) -> bool:
@@ -126,9 +116,7 @@ class OnceDeliveries(Deliveries):
 
     def claims(self, event: Pending) -> TypeGuard[Shared]:
         """Return whether only one member handles an event, and this one could be it."""
-        if isinstance(event, UserEvent):
-            return not self._filters.isdisjoint(("*", "user", "user:", f"user:{event.name}"))
-        return Gate.covers(event) and not self._filters.isdisjoint(("*", event.name))
+        return Gate.covers(event) and self.has_filter_for(event)
 
     def put_known(self, event: MemberEvent) -> None:
         """Let a change of members wait that the gate has made up."""
@@ -160,13 +148,13 @@ class OnceDeliveries(Deliveries):
     def is_in_call(self) -> bool:
         """Whether the oldest event has passed the gate, or need not."""
         delivery = self.under_way
-        return delivery is not None and (self._gate.is_calling or not self.claims(delivery.pending))
+        return delivery is not None and (self.gate.is_calling or not self.claims(delivery.pending))
 
     @property
     def awaited(self) -> str:
         """For people: whom or what the oldest event waits for."""
         if self._turned_away_at < inf:
-            return self._gate.awaited
+            return self.gate.awaited
         return "the other members" if self.under_way else super().awaited
 
     def outcome(self, event: Logged) -> tuple[Ending, str] | None:
@@ -175,7 +163,7 @@ class OnceDeliveries(Deliveries):
 
     def _oldest_removed(self) -> None:
         self._end_wait()
-        self._gate.standing.moved_on()
+        self.gate.standing.moved_on()
         super()._oldest_removed()
 
     # Before a hook.
@@ -193,9 +181,9 @@ class OnceDeliveries(Deliveries):
     def _begin(self, event: Pending) -> HookResult | Deferred[HookResult]:
         self._was_hurried = False
         if self.claims(event):
-            return Deferred.fromCoroutine(self._gate.attempt(event, self._let_in))
+            return Deferred.fromCoroutine(self.gate.attempt(event, self._let_in))
         if self._keeping.posted is not None and isinstance(event, UserEvent):
-            return Deferred.fromCoroutine(self._gate.follow(event))
+            return Deferred.fromCoroutine(self.gate.follow(event))
         return super()._begin(event)
 
     def _let_in(self, event: Pending) -> Deferred[HookResult]:
@@ -207,16 +195,18 @@ class OnceDeliveries(Deliveries):
         return self._call_if_wanted(event)
 
     def _call_if_wanted(self, event: Pending) -> Deferred[HookResult]:
-        if self._state() not in DELIVERING:  # it has stopped or crashed while the gate was asking
-            return succeed(Gate.LATER)
-        # While the gate was asking, an operator may have skipped the event, or a newer event may
-        # have outdated its retry.
-        if (self.under_way and self.under_way.is_skipped) or self.outcomes.is_overtaken(event):
-            return succeed(Gate.LATER)
-        if not self.claims(event):  # this member has lost a webhook's `once_tags` meanwhile
+        # While the gate was asking, the plugin may have stopped or crashed, an operator may have
+        # skipped the event, a newer event may have outdated its retry, or this member may have lost
+        # a webhook's `once_tags`.
+        if (
+            self._state() not in DELIVERING
+            or (self.under_way and self.under_way.is_skipped)
+            or self.outcomes.is_overtaken(event)
+            or not self.claims(event)
+        ):
             return succeed(Gate.LATER)
         self._end_wait()
-        return self.call(call_for(event), self._hook_timeout)
+        return self.call(call_for(event), self.hook_timeout)
 
     def _may_go_ahead(self, event: Pending) -> bool:
         # No event is sent to the plugin's own process in advance, since it would bypass the gate.
@@ -225,6 +215,8 @@ class OnceDeliveries(Deliveries):
     # After a hook.
 
     def _handled(self, result: HookResult) -> None:
+        delivery = self.under_way
+        assert delivery is not None
         if result is Gate.SUPERSEDED:
             self._list_uncalled(f"it has failed on another member, and {SUPERSEDED}", SUPERSEDED)
             return
@@ -236,13 +228,13 @@ class OnceDeliveries(Deliveries):
             return
         if result is Gate.LATER:
             self._note_wait()
-        elif result.outcome is Outcome.DONE:
+        elif result.is_done:
             self._end_wait()
-            self._gate.standing.moved_on()
-        elif result.retry_in is not None or not self._is_user_event_under_way:
+            self.gate.standing.moved_on()
+        elif result.retry_in is not None or not isinstance(delivery.pending, UserEvent):
             # A postponement, or a failure for a change of members, starts the time after which the
             # others stop waiting for this member's events.
-            self._gate.standing.postponed(self._clock.seconds())
+            self.gate.standing.postponed(self._clock.seconds())
         if result is Gate.NO_NEED:  # which does not show that this member's hook works again
             self._policy.end_backoff()
         super()._handled(result)
@@ -294,32 +286,28 @@ class OnceDeliveries(Deliveries):
     def _had_no_handler(self, delivery: Delivery) -> bool:
         return super()._had_no_handler(delivery) and not self.claims(delivery.pending)
 
-    @property
-    def _is_user_event_under_way(self) -> bool:
-        return self.under_way is not None and isinstance(self.under_way.pending, UserEvent)
-
     def _note_wait(self) -> None:
         """Note that the gate has turned the event away; report a problem after `HOLD_UP_MAX`."""
         name = self._plugin.name
         now = self._clock.seconds()
         self._turned_away_at = min(self._turned_away_at, now)
         if now >= self._turned_away_at + HOLD_UP_MAX and not self.has_given_up:
-            cause = f"plugin {name} has waited over a minute for {self._gate.awaited}"
+            cause = f"plugin {name} has waited over a minute for {self.gate.awaited}"
             remedy = "none if the hook is just slow; otherwise run serfctl status -all"
             remedy += f" and serfctl deliveries {name}"
-            self._gate.long_wait.set(NodeProblem(ONCE_WAIT, cause, remedy, subject=name))
+            self.gate.long_wait.set(NodeProblem(ONCE_WAIT, cause, remedy, subject=name))
 
     def _end_wait(self) -> None:
         self._turned_away_at = inf
-        self._gate.long_wait.set(None)
+        self.gate.long_wait.set(None)
 
     def _is_hold_up(self, result: HookResult) -> bool:
         return result is not Gate.LATER and super()._is_hold_up(result)
 
     def _drop(self, event: Pending, *, has_crashed: bool) -> None:
         """Leave an event that has failed for the last time to other members, if any can try it."""
-        self._gate.standing.moved_on()
-        if self._gate.pass_on(event, partial(self._tally.lost, 1)):
+        self.gate.standing.moved_on()
+        if self.gate.pass_on(event, partial(self._tally.lost, 1)):
             why = f"{self._why_dropped(event, has_crashed=has_crashed)}, and other members will try"
             self._record_drop(event, why, has_crashed=has_crashed, is_lost=False)
         else:
@@ -328,7 +316,7 @@ class OnceDeliveries(Deliveries):
     def list_missed(self, events: Sequence[UserEvent], why: str) -> int:
         """Also ask whether another member has handled them."""
         count = super().list_missed(events, why)
-        self._gate.catch_up.met(self._gate.view.others())
+        self.gate.catch_up.met(self.gate.view.others())
         return count
 
     def _drop_waiting(self) -> None:
@@ -337,7 +325,7 @@ class OnceDeliveries(Deliveries):
             return
         # The heirs may not have been chosen for an event.
         has_choice = any(isinstance(event, UserEvent) and event.envelope for event in self.mailbox)
-        if self._gate.has_heirs and not has_choice and all(map(self._gate.covers, self.mailbox)):
+        if self.gate.has_heirs and not has_choice and all(map(self.gate.covers, self.mailbox)):
             name = self._plugin.name
             waiting = len(self.mailbox.empty())
             log.info("plugin %s: stopping, %d events are left to other members", name, waiting)

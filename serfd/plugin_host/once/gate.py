@@ -120,7 +120,9 @@ class Gate:
         # A stored event that the last daemon was still coalescing may yet be replaced by a newer
         # one of its name.
         stored = (event for event in mailbox if isinstance(event, UserEvent))
-        ledger.replacements.restarted(filter(mailbox.was_coalescing, stored))
+        ledger.replacements.replaceable.update(
+            map(digest_of, filter(mailbox.was_coalescing, stored))
+        )
         self._receipts_file = ReceiptsFile(agent, plugin, state_dir, ledger)
         self._left_script = LeftScript(agent, logbook)
         topic = Topic(f"/once {plugin}", OnceQuestion, OnceAnswer)
@@ -131,11 +133,11 @@ class Gate:
             logbook,
             ledger,
             self._poller,
-            self._receipts_file,
             followed=lambda: chain(self._passed_on, self._waiting()),
             skipped=lambda: self._instance.drop_skipped(),
+            save_in_time=self._receipts_file.save_in_time,
         )
-        self.catch_up = CatchUp(agent, logbook, ledger, self._poller, learned=self._caught_up)
+        self.catch_up = CatchUp(agent, logbook, ledger, self._poller, self._caught_up)
         self.catch_up.met(self.view.others())
         self._absent = AbsentMembers(agent, self._poller, lambda event: self._instance.put(event))
         # After a power cut of all, nobody has seen the absent members fail. A gate that a later
@@ -157,7 +159,7 @@ class Gate:
         self._unfollow = (
             asking.answer(agent, topic, self._answer),
             agent.event_intake.follow_held(ledger.replacements.held),
-            agent.event_intake.follow_fetched(self._poller.note_fetched),
+            agent.event_intake.follow_fetched(self._poller.from_state_exchange.append),
             agent.event_intake.follow_from_failed(
                 lambda event: self._poller.note_from_failed(digest_of(event))
             ),
@@ -217,7 +219,7 @@ class Gate:
             self._under_way.remove(event)
         if result is not self.LATER:
             self._left_script.forget()
-        if result.outcome is Outcome.DONE and isinstance(event, UserEvent):
+        if result.is_done and isinstance(event, UserEvent):
             self._receipts_file.save_soon()
         return result
 
@@ -305,9 +307,10 @@ class Gate:
                 return self.NO_NEED
             # n3 is down while the deploy v2 fails and v3 succeeds, and then gets both by a replay.
             # An event that is listed as failed here has been queued by an operator.
-            if poll.is_superseded and self._logbook.failure_of(event) is None:
+            is_retry = self._logbook.failure_of(event) is not None
+            if poll.is_superseded and not is_retry:
                 return self.SUPERSEDED
-            if poll.refusals and not poll.must_wait and self._logbook.failure_of(event) is None:
+            if poll.refusals and not poll.must_wait and not is_retry:
                 if poll.is_refused:
                     return self.REFUSED
                 has_tried = self._refusals.get(poll.items[0].digest)
@@ -320,10 +323,9 @@ class Gate:
             # Until now, a rival's claim could make this node step back by setting `must_wait`.
             poll.is_calling = True  # nothing may be awaited between the last answer and this
             result = await self._call(partial(call, part_of(event, items)), poll)
-            if result.outcome is not Outcome.DONE:
-                return result
-            self._spread_receipts(poll, items)
-            self._log_callers(event, poll)
+            if result.is_done:
+                self._spread_receipts(poll, items)
+                self._log_callers(event, poll)
             return result
         finally:
             poll.is_over = True
@@ -341,7 +343,7 @@ class Gate:
         # The call may not have reached the hook after all, as after a stop.
         if result is not self.LATER:
             self.standing.called(poll.items[0].digest, result, began_at=began_at, now=self._now())
-        if result.outcome is not Outcome.DONE:  # a stop may have cancelled the hook
+        if not result.is_done:  # a stop may have cancelled the hook
             self._left_script.suspect(self._instance.hook_timeout)
         if result.retry_in is not None and result.retry_in < PAUSE:
             return result._replace(retry_in=PAUSE)  # the others need time for a poll
@@ -352,12 +354,8 @@ class Gate:
         self._ledger.called(poll, items, self._agent.wall_clock())
         self._poller.tell(items)
         for item in items:
-            event = self._ledger.correction(item, self._now())
-            if event is not None:
-                self._put(event)
-
-    def _put(self, event: MemberEvent) -> None:
-        self._instance.put_known(event)
+            if event := self._ledger.correction(item, self._now()):
+                self._instance.put_known(event)
 
     def _passed_on_ended(self, event: Shared, lost: Callable[[], None], poll: Poll) -> None:
         if not poll.open_items:
@@ -398,9 +396,8 @@ class Gate:
         if question.purpose is Purpose.DONE:
             for done in question.items:
                 waiting = ledger.items_in(filter(self.covers, instance.mailbox), now)
-                event = ledger.told(asker, done, waiting, now)
-                if event is not None:
-                    self._put(event)
+                if event := ledger.told(asker, done, waiting, now):
+                    instance.put_known(event)
             if any(asked.last_call == SKIPPED for asked in question.items):
                 self._receipts_file.save_soon()
                 instance.drop_skipped()

@@ -91,6 +91,11 @@ class Poll(Struct):
         return [item for item in self.items if item.call is None]
 
     @property
+    def is_undecided(self) -> bool:
+        """Whether an item is open, and no answer has given a reason to wait."""
+        return bool(self.open_items) and not self.must_wait
+
+    @property
     def is_refused(self) -> bool:
         """Whether the others' `refusals` have ended the user event for the cluster."""
         refusals = list(self.refusals.values())
@@ -151,7 +156,7 @@ class Ledger:
         items = self.history.items_of(event, now)
         # A user event is unique, even if it comes from both a durable mailbox and the network.
         if isinstance(event, UserEvent):
-            items[0].is_replaceable = self.replacements.is_replaceable(items[0])
+            items[0].is_replaceable = items[0].digest in self.replacements.replaceable
             # If it has a receipt already, that takes the item's place, and nothing is open.
             items = self._receipts.get(items[0].subject, items)[:1]
         poll = Poll(purpose, items)
@@ -167,7 +172,8 @@ class Ledger:
     def whom_to_ask(self, poll: Poll, living: Set[str]) -> list[str]:
         """Return the other living members, the most promising one first."""
         self.peers.keep_only(living)
-        self._member_in_call = self._member_in_call if self._member_in_call in living else ""
+        if self._member_in_call not in living:
+            self._member_in_call = ""
         # Only the first open item's lead counts. The others follow by name.
         lead = next((self._first_to_ask.get(item.digest) for item in poll.open_items), None)
         return sorted(living, key=lambda name: (name != lead, name))
@@ -265,9 +271,9 @@ class Ledger:
         if self.receipt_of(event) is None:
             self._settle(user_item(event), SKIPPED, as_bytes(self._own_name))
 
-    def receipt_of(self, event: UserEvent) -> Item | None:
+    def receipt_of(self, event: object) -> Item | None:
         """Return a user event's last receipt. A call that has outlasted a skip comes after it."""
-        receipts = self._receipts.get(digest_of(event))
+        receipts = self._receipts.get(digest_of(event)) if isinstance(event, UserEvent) else None
         return receipts[-1] if receipts else None
 
     def restore(self, receipts: Iterable[Item]) -> None:
@@ -329,10 +335,6 @@ class Ledger:
                 self._judge_claim(_Rank(question.failures, asker), asked, entry, own, now)
             entries.append(entry)
         return OnceAnswer(entries, member_for=max(0.0, now - self.history.met_at))
-
-    def is_unclaimed(self, digest: bytes) -> bool:
-        """Return whether no other member is known to be at an item, so that this one must act."""
-        return digest not in self._best_rival_claims
 
     def has_claimed(self, member: str, digest: bytes) -> bool:
         """Return whether the last claim of an item that this node has let pass is that member's.
@@ -481,7 +483,8 @@ class Ledger:
         # if it has got only part of the way. The first unclaimed one may be an event that only
         # this node has, between two that the others have handled.
         queued = list(map(digest_of, older))
-        return queued[:1] + list(filter(self.is_unclaimed, queued))[:1] + queued[-1:]
+        unclaimed = [digest for digest in queued if digest not in self._best_rival_claims]
+        return queued[:1] + unclaimed[:1] + queued[-1:]
 
     def _is_busy(self, asked: ItemQuestion) -> bool:
         """Whether this node claims the item, or is in a call about its subject."""

@@ -5,6 +5,7 @@ would answer that it is not busy, and n2 would start the migration a second time
 has ended, only n1 can read how, so it must also be the first to try the event again.
 """
 
+from dataclasses import dataclass
 from math import inf
 
 from serfd.agent.agent import Agent
@@ -14,15 +15,15 @@ HEAD_START = 10.0
 """Seconds for which the others still wait after the script's end, unless its hook is called."""
 
 
+@dataclass(eq=False, repr=False)
 class LeftScript:
     """Looks at the plugin's running scripts, but only when one may have been left."""
 
-    def __init__(self, agent: Agent, logbook: Logbook) -> None:
-        self._agent = agent
-        self._logbook = logbook
-        self._script_age_max = 0.0
-        """0 if no script can have been left."""
-        self._seen_running_at = -inf
+    _agent: Agent
+    _logbook: Logbook
+    _script_age_max: float = 0.0
+    """0 if no script can have been left."""
+    _seen_running_at: float = -inf
 
     def suspect(self, hook_timeout: float) -> None:
         """Note that a script may have been left. One that hangs counts only for `hook_timeout`."""

@@ -8,27 +8,28 @@ only one left, so it acts when no member has come or gone for `ALONE_TIME`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 
 from serfd.agent.agent import Agent
 from serfd.agent.view import may_act
-from serfd.events import MemberEvent, MemberEventKind, Status, Trust, UserEvent
+from serfd.events import Member, MemberEvent, MemberEventKind, Status, Trust, UserEvent
 from serfd.plugin_host.once.change_history import ChangeHistory, Item
 from serfd.plugin_host.once.ledger import Poll
 
 _LIVING = (Status.ALIVE, Status.LEAVING)
 
 
+@dataclass(eq=False, repr=False)
 class MemberView:
     """Passes the changes of members to the `ChangeHistory`, and finds those that need a call."""
 
-    def __init__(
-        self, agent: Agent, history: ChangeHistory, has_started: Callable[[], bool]
-    ) -> None:
-        """`has_started` returns whether the daemon has begun to start its plugins."""
-        self._agent = agent
-        self._history = history
-        self._has_started = has_started
-        self._now: Callable[[], float] = agent.reactor.seconds
+    _agent: Agent
+    _history: ChangeHistory
+    _has_started: Callable[[], bool]
+    """Returns whether the daemon has begun to start its plugins."""
+
+    def __post_init__(self) -> None:
+        self._now: Callable[[], float] = self._agent.reactor.seconds
         self._stored: list[MemberEvent | UserEvent] = []
         """The events from before the restart, for as long as they wait for the other members."""
         self._members_changed_at = self._now()
@@ -106,8 +107,7 @@ class MemberView:
         own = others.pop(self._agent.name, None)
         if own is not None:
             self._history.found(own, self._now())
-        before = {member.name: member for member in event.before}
-        return MemberEvent.merged(event.kind, list(others.values()), before)
+        return _with_members(event, list(others.values()))
 
 
 def part_of(event: MemberEvent | UserEvent, items: Sequence[Item]) -> MemberEvent | UserEvent:
@@ -116,5 +116,8 @@ def part_of(event: MemberEvent | UserEvent, items: Sequence[Item]) -> MemberEven
 
 
 def _members_of(event: MemberEvent, items: Sequence[Item]) -> MemberEvent:
-    members = [item.member for item in items if item.member is not None]
+    return _with_members(event, [item.member for item in items if item.member is not None])
+
+
+def _with_members(event: MemberEvent, members: Sequence[Member]) -> MemberEvent:
     return MemberEvent.merged(event.kind, members, {member.name: member for member in event.before})

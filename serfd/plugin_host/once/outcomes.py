@@ -7,7 +7,10 @@ in a long pause between attempts.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from math import inf
+
+from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
 from serfd.agent.mailbox import Pending
@@ -19,35 +22,26 @@ from serfd.plugin_host.once.change_history import digest_of
 from serfd.plugin_host.once.ledger import Ledger
 from serfd.plugin_host.once.messages import CALLER_MAX, SKIPPED, OnceAnswer, OnceQuestion
 from serfd.plugin_host.once.poller import Poller
-from serfd.plugin_host.once.receipts_file import ReceiptsFile
 from serfd.protocol.wire.gomsgpack import as_bytes
 
 
+@dataclass(eq=False, repr=False)
 class SharedOutcomes:
     """Keeps a plugin's logbook in step with the receipts, and makes the receipts of skips."""
 
-    def __init__(
-        self,
-        agent: Agent,
-        book: Logbook,
-        ledger: Ledger,
-        poller: Poller,
-        file: ReceiptsFile,
-        *,
-        followed: Callable[[], Iterable[Pending]],
-        skipped: Callable[[], None],
-    ) -> None:
-        """`followed` returns the events that wait here, or that were left to other members.
+    _agent: Agent
+    _book: Logbook
+    _ledger: Ledger
+    _poller: Poller
+    followed: Callable[[], Iterable[Pending]]
+    """Returns the events that wait here, or that were left to other members."""
+    skipped: Callable[[], None]
+    """Is called when events have got the receipt of a skip."""
+    save_in_time: Callable[[], Deferred[str]]
+    """Writes the receipts, and fires with the error, if any."""
 
-        `skipped` is called when events have got the receipt of a skip.
-        """
-        self._agent = agent
-        self._book = book
-        self._ledger = ledger
-        self._poller = poller
-        self._followed = followed
-        self._skipped = skipped
-        self.save_in_time = file.save_in_time
+    def __post_init__(self) -> None:
+        book = self._book
         # The failures that the logbook has at this point date from before this plugin's start.
         why = "a newer event may have been handled while this member was away"
         book.outdate(book.failed_user_events(), why)
@@ -55,7 +49,7 @@ class SharedOutcomes:
         book.handled_at = self._handled_at
         for event in book.failed_user_events():
             if event.coalesce:  # so that a newer event of its name can still replace it
-                ledger.replacements.held(event)
+                self._ledger.replacements.held(event)
 
     def of(self, event: Logged) -> tuple[Ending, str] | None:
         """Return how an event has ended, and on which member; None without all its receipts."""
@@ -64,7 +58,7 @@ class SharedOutcomes:
             names = b", ".join(dict.fromkeys(item.caller for item in items if item.caller))
             is_open = any(item.call is None for item in items)
             return None if is_open else ("handled", names.decode(errors="replace"))
-        receipt = self._ledger.receipt_of(event) if isinstance(event, UserEvent) else None
+        receipt = self._ledger.receipt_of(event)
         if not receipt:
             return None
         caller = receipt.caller.decode(errors="replace")
@@ -74,12 +68,12 @@ class SharedOutcomes:
 
     def is_skipped(self, event: Logged) -> bool:
         """Return whether an operator has skipped a user event, on whichever member."""
-        receipt = self._ledger.receipt_of(event) if isinstance(event, UserEvent) else None
+        receipt = self._ledger.receipt_of(event)
         return receipt is not None and receipt.call == SKIPPED
 
     def unfinished(self) -> list[Pending]:
         """Return the events that this member or another will still try."""
-        return [event for event in self._followed() if not self.of(event)]
+        return [event for event in self.followed() if not self.of(event)]
 
     def review(self, *, of_members: bool = True) -> None:
         """Take the events that have got receipts off the logbook's failed ones.
@@ -138,7 +132,7 @@ class SharedOutcomes:
         failure = self._book.failure_of(event)
         if failure is None or not failure.is_guarded:
             return False
-        newer = (other for other in self._followed() if is_newer(other, than=event))
+        newer = (other for other in self.followed() if is_newer(other, than=event))
         # A newer event stands in the way unless it has failed here too.
         return bool(failure.outdated) or not all(map(self._book.failure_of, newer))
 
@@ -154,7 +148,7 @@ class SharedOutcomes:
         """Give each event a receipt, which ends it for all members."""
         for event in events:
             self._ledger.skip(event)
-        self._skipped()
+        self.skipped()
 
     async def announce_skips(self, events: Sequence[Logged]) -> list[str]:
         """Tell all members of the skips of user events; return notes for the operator."""

@@ -7,6 +7,7 @@ does v1 count as lost. Without asking, n1 would report a loss that is none, or m
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -18,12 +19,14 @@ from serfd.plugin_host.once.ledger import PAUSE, Poll
 from serfd.plugin_host.once.poller import Poller
 
 
+@dataclass(eq=False, repr=False)
 class PassedOn:
     """Checks on one event at a time, beside the delivery of the later ones."""
 
-    def __init__(self, poller: Poller, reactor: Any) -> None:
-        self._poller = poller
-        self._reactor = reactor
+    _poller: Poller
+    _reactor: Any
+
+    def __post_init__(self) -> None:
         self._events: deque[tuple[MemberEvent | UserEvent, Callable[[Poll], None]]] = deque()
 
     def __len__(self) -> int:

@@ -8,6 +8,7 @@ A member that lacks the plugin gets one question, however many items the poll ha
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, gatherResults
@@ -39,34 +40,26 @@ class Inquiry(NamedTuple):
     """The living members that have not answered."""
 
 
+@dataclass(eq=False, repr=False)
 class Poller:
     """Asks on behalf of one plugin."""
 
-    def __init__(
-        self,
-        agent: Agent,
-        topic: Topic[OnceQuestion, OnceAnswer],
-        ledger: Ledger,
-        view: MemberView,
-        is_stopping: Callable[[], bool],
-    ) -> None:
-        self._agent = agent
-        self._topic = topic
-        self._ledger = ledger
-        self._view = view
-        self._is_stopping = is_stopping
-        self._from_state_exchange: deque[UserEvent] = deque(maxlen=RING_SIZE)
-        """These events may come from across a partition."""
+    _agent: Agent
+    _topic: Topic[OnceQuestion, OnceAnswer]
+    _ledger: Ledger
+    _view: MemberView
+    _is_stopping: Callable[[], bool]
+
+    def __post_init__(self) -> None:
+        self._now: Callable[[], float] = self._agent.reactor.seconds
+        self.from_state_exchange: deque[UserEvent] = deque(maxlen=RING_SIZE)
+        """The events that have not come by gossip, and so may be from across a partition."""
         self._from_failed: BoundedMap[bytes, None] = BoundedMap(RING_SIZE)
         """The digests of the user events that a failed member has gossiped, here or elsewhere."""
         self._out_of_reach: set[str] = set()
         """The failed members that have been silent since the `_covered` events came."""
         self._covered: set[UserEvent] = set()
         """The user events that were waiting when the failed members were last asked anew."""
-
-    def note_fetched(self, event: UserEvent) -> None:
-        """Note a user event that has come with a state exchange, and not by gossip."""
-        self._from_state_exchange.append(event)
 
     def note_from_failed(self, digest: bytes) -> None:
         """Note a user event that a member has gossiped while it was listed as failed."""
@@ -87,10 +80,10 @@ class Poller:
         """
         living, spared = await self._ask_living(poll)
         # The event may be from the other side if a state exchange or a failed member brought it.
-        is_foreign = event in self._from_state_exchange or self.is_from_failed(poll.items[0].digest)
+        is_foreign = event in self.from_state_exchange or self.is_from_failed(poll.items[0].digest)
         if is_foreign:  # one that lacked the plugin may have got it there
             await self._ask_until_decided(poll, spared)
-        if is_foreign and poll.open_items and not poll.must_wait:
+        if is_foreign and poll.is_undecided:
             # An event that came after the last asking may show that the network is back, so the
             # earlier silences do not count for it.
             if event not in self._covered:
@@ -101,7 +94,7 @@ class Poller:
             await self._ask_together(poll, unasked)
             self._ledger.review(poll)
         # A member that has joined or returned during the poll may be in a call.
-        while poll.open_items and not poll.must_wait:
+        while poll.is_undecided:
             arrivals = self._view.others().difference(poll.asked, spared)
             if not arrivals:
                 break
@@ -109,13 +102,13 @@ class Poller:
 
     async def check(self, event: MemberEvent | UserEvent) -> Poll:
         """Ask what has become of an event, without claiming it."""
-        poll = self._ledger.begin(Purpose.CHECK, event, self._agent.reactor.seconds())
+        poll = self._begin_check(event)
         await self._ask_living(poll)
         return poll
 
     async def check_briefly(self, event: MemberEvent) -> Poll:
         """Do as `check` does, but ask only a few members."""
-        poll = self._ledger.begin(Purpose.CHECK, event, self._agent.reactor.seconds())
+        poll = self._begin_check(event)
         await self._ask_together(poll, sorted(self._view.others())[:TOLD_MAX])
         return poll
 
@@ -141,7 +134,7 @@ class Poller:
                     found.silent.add(member)
                 if isinstance(answer, NoAnswer) or len(answer.items) != len(items):
                     return
-                self._ledger.answered(poll, member, items, answer, self._agent.reactor.seconds())
+                self._ledger.answered(poll, member, items, answer, self._now())
                 for item, entry in zip(items, answer.items, strict=True):
                     if entry.is_superseded:
                         found.superseded.add(event_of[item])
@@ -154,7 +147,7 @@ class Poller:
         """Ask whether an event is free, without getting in the way of any member that claims it."""
         # Begun as a check, so that the ledger does not defend it as this node's claim. It is sent
         # as a claim, because only the answers to a claim say whose turn it is.
-        poll = self._ledger.begin(Purpose.CHECK, event, self._agent.reactor.seconds())
+        poll = self._begin_check(event)
         poll.purpose = Purpose.CLAIM
         poll.failures = GOES_LAST  # of two claims, the one with fewer failures goes first
         await self._ask_living(poll)
@@ -181,6 +174,9 @@ class Poller:
                         lacking.add(member)
         return set(self._view.not_left()) - reached if items else set()
 
+    def _begin_check(self, event: MemberEvent | UserEvent) -> Poll:
+        return self._ledger.begin(Purpose.CHECK, event, self._now())
+
     async def _ask_living(self, poll: Poll) -> tuple[set[str], list[str]]:
         """Ask until no item is open, there is a reason to wait, or all members have answered.
 
@@ -191,9 +187,7 @@ class Poller:
             # Forget the silence of the members that have returned or left.
             self._out_of_reach &= set(self._view.not_left()) - living
         promising_first = self._ledger.whom_to_ask(poll, living)
-        bystanders = self._ledger.peers.bystanders(
-            self._agent.reactor.seconds(), self._incarnations
-        )
+        bystanders = self._ledger.peers.bystanders(self._now(), self._incarnations)
         names = [name for name in promising_first if name not in bystanders]
         await self._ask_until_decided(poll, names)
         return living, sorted(bystanders)
@@ -203,7 +197,7 @@ class Poller:
 
     async def _ask_until_decided(self, poll: Poll, names: Sequence[str]) -> None:
         size = 1
-        while names and poll.open_items and not poll.must_wait:
+        while names and poll.is_undecided:
             wave = names[:size]
             names = names[size:]
             size = min(2 * size, WAVE_MAX)
@@ -218,7 +212,7 @@ class Poller:
     async def _ask(self, poll: Poll, member: str, open_items: Sequence[Item]) -> None:
         """Ask one member about the open items, and repeat the question if it may have been lost."""
         ledger = self._ledger
-        lack = Lack(self._agent.reactor.seconds(), self._incarnations(member))
+        lack = Lack(self._now(), self._incarnations(member))
         for items in _in_parts(open_items):
             while (answer := await self._request(member, poll, items)) is NoAnswer.SILENT:
                 if not self._view.is_living(member):
@@ -229,7 +223,7 @@ class Poller:
                 if poll.must_wait or not ledger.peers.spend_repeat(member):
                     ledger.was_silent(poll, member)
                     return
-            now = self._agent.reactor.seconds()
+            now = self._now()
             if isinstance(answer, NoAnswer):  # it lacks the plugin or the option
                 ledger.answered(poll, member, items, None, now)
                 ledger.peers.note_lacking(member, lack)
@@ -241,8 +235,7 @@ class Poller:
     def _request(
         self, member: str, poll: Poll, items: Sequence[Item]
     ) -> Deferred[OnceAnswer | NoAnswer]:
-        now = self._agent.reactor.seconds()
-        question = self._ledger.question(poll, items, now, is_stopping=self._is_stopping())
+        question = self._ledger.question(poll, items, self._now(), is_stopping=self._is_stopping())
         return asking.request(self._agent, member, self._topic, question, timeout=PAUSE)
 
 

@@ -11,7 +11,7 @@ and a later Lamport time stands for it.
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import chain, takewhile
 
 from serfd.base.bounded import BoundedMap
@@ -33,21 +33,14 @@ class Replacements:
         self._recent_receipts: deque[Item] = deque(maxlen=STORED_MAX)
         self._newest_by_name: BoundedMap[bytes, Item] = BoundedMap(STORED_MAX)
         """By the hash of a name, the receipt with the latest Lamport time."""
-        self._replaceable_digests: set[bytes] = set()
+        self.replaceable: set[bytes] = set()
+        """The digests of the stored events that the last daemon was still coalescing."""
         self._borrowed: BoundedMap[bytes, None] = BoundedMap(STORED_MAX)
         """The digests of the events of which another member has said that they were replaced."""
 
     def held(self, event: UserEvent) -> None:
         """Note an event that the node has begun to coalesce."""
         self._arrived.append(user_item(event))
-
-    def restarted(self, coalescing: Iterable[UserEvent]) -> None:
-        """Note the stored events that the last daemon was still coalescing."""
-        self._replaceable_digests = {user_item(event).digest for event in coalescing}
-
-    def is_replaceable(self, item: Item) -> bool:
-        """Return whether any newer coalescing event of its name may stand for this one."""
-        return item.digest in self._replaceable_digests
 
     def settled(self, receipt: Item) -> list[Item]:
         """Note the receipt of a user event, and return the events that this one has replaced."""
@@ -94,9 +87,9 @@ class Replacements:
         )
         return receipt.name is not None and any(_ltime(other) > _ltime(receipt) for other in same)
 
-    def receipts(self) -> Iterator[Item]:
-        """Yield the receipts that should outlast a restart."""
-        return iter(dict.fromkeys(chain(self._newest_by_name.values(), self._recent_receipts)))
+    def receipts(self) -> Iterable[Item]:
+        """Return the receipts that should outlast a restart."""
+        return dict.fromkeys(chain(self._newest_by_name.values(), self._recent_receipts))
 
 
 def _ltime(item: Item | None) -> int:

@@ -10,7 +10,7 @@ from math import inf
 from serfd.agent.mailbox import MAILBOX_SIZE
 from serfd.base.bounded import BoundedMap
 from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
-from serfd.plugin_host.hook_calls import FAILURES_MAX, HookResult, Outcome
+from serfd.plugin_host.hook_calls import FAILURES_MAX, HookResult
 from serfd.plugin_host.once.ledger import PAUSE
 
 YIELDS_MAX = 10
@@ -53,8 +53,8 @@ class CallerStanding:
 
     def called(self, digest: bytes, result: HookResult, *, began_at: float, now: float) -> None:
         """Note how this member's hook has ended for an event."""
-        self.is_quick = result.outcome is Outcome.DONE and now <= began_at + PAUSE
-        if result.outcome is Outcome.DONE:
+        self.is_quick = result.is_done and now <= began_at + PAUSE
+        if result.is_done:
             self.forgive()
         # A hook that only postpones its event has not failed.
         elif result.retry_in is None:

@@ -10,29 +10,28 @@ never be repeated.
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 
+from msgspec import Struct
+
 from serfd.events import Member, MemberEvent
-from serfd.plugin_host.hook_calls import DONE
+from serfd.plugin_host.hook_calls import DONE, HookResult
 
 
-class Call:
+class Call(Struct, eq=False):
     """One call of a hook about members. It lasts until the scripts for it have ended too."""
 
-    def __init__(
-        self, event: MemberEvent, keys: Sequence[Hashable], ended: "Callable[[Call], None]"
-    ) -> None:
-        self.event = event
-        self.keys = keys
-        """The key under which `Resync` follows each of the event's members, in the same order."""
-        self._ended = ended
-        self._open_parts = 1
-        """The hook is one part of the call, and each script another."""
-        self.failed: set[str] = set()
-        """The names of the members for which the hook or a script has failed."""
-        self.result = DONE
-        """How the hook has ended, once it has."""
-        self.additions = 0
-        """The counter `ResyncRecord.additions` when the call began. It tells which states of
-        members were recorded later."""
+    event: MemberEvent
+    keys: Sequence[Hashable]
+    """The key under which `Resync` follows each of the event's members, in the same order."""
+    _ended: "Callable[[Call], None]"
+    _open_parts: int = 1
+    """The hook is one part of the call, and each script another."""
+    failed: set[str] = set()
+    """The names of the members for which the hook or a script has failed."""
+    result: HookResult = DONE
+    """How the hook has ended, once it has."""
+    additions: int = 0
+    """The counter `ResyncRecord.additions` when the call began. It tells which states of members
+    were recorded later."""
 
     def change_of(self, member: Member) -> object:
         """Return a value that is equal for two calls if one run of a script does for both.

@@ -132,7 +132,7 @@ class ResyncDeliveries(Deliveries):
                 self._policy.made_up_event_ended(call.hook, result, self._tally.last_error)
             if self._count_crash(result):
                 self._drop(event, has_crashed=True)
-            if result.outcome is not Outcome.DONE and not self._repeats_failures:
+            if not result.is_done and not self._repeats_failures:
                 self.logbook.give_up(event, 1, self._tally.last_error)
                 self._drop(event, has_crashed=False)
                 result = DONE
@@ -142,7 +142,7 @@ class ResyncDeliveries(Deliveries):
         self._handling = event
         self._resync.hook_begins(event, is_made_up=True)
         call = call_for(event)
-        _ = self.call(call, self._hook_timeout).addCallback(ended)
+        _ = self.call(call, self.hook_timeout).addCallback(ended)
 
     # After a hook.
 
@@ -165,9 +165,7 @@ class ResyncDeliveries(Deliveries):
         `_resync` sets an update aside after its third crash, and tries it again only after a pause.
         A kill for blocking does not count: a database that hangs is no fault of the event.
         """
-        if result.outcome is not Outcome.CRASHED:
-            return False
-        return self._resync.hook_crashed()
+        return result.outcome is Outcome.CRASHED and self._resync.hook_crashed()
 
     def _drop(self, event: Pending, *, has_crashed: bool) -> None:
         if not self.makes_up_for(event):

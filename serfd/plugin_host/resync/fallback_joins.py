@@ -82,13 +82,14 @@ class FallbackJoins:
         # A refusal can be pinned on a member only if the call was about no other.
         is_refused = call.result == REFUSAL and len(call.event.members) == 1
         for member in members:
+            name = member.name
             if call.event.kind is MemberEventKind.JOIN and not call.failed:
-                self.end(member.name)
-            elif call.event.kind is MemberEventKind.UPDATE and member.name in self._refused:
+                self.end(name)
+            elif call.event.kind is MemberEventKind.UPDATE and name in self._refused:
                 # No repeat of the real update can succeed, so step 2 follows whatever the outcome.
-                self._owed[member.name] = member
+                self._owed[name] = member
             else:
                 # An outage leads back to step 1. After a success or a refusal, step 2 is due.
-                self._owed[member.name] = None if call.failed and not is_refused else member
+                self._owed[name] = None if call.failed and not is_refused else member
         if members and call.failed:
             self._repeats.failed([member.name for member in members], now, call.result.retry_in)

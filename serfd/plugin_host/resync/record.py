@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
+from serfd.base.address import unmap_ipv4
 from serfd.events import Member, MemberEvent, MemberEventKind, Status
 from serfd.plugin_host.resync.record_file import Entry, Gone, RecordFile, Row
 from serfd.protocol.serf.members import tags_of
@@ -29,8 +30,6 @@ STATES_MAX = 16
 The plugin most likely holds the oldest, which it has handled, or one of the newest."""
 _PROTOCOL = 4
 """A version of Serf's protocol whose metadata has all tags."""
-_MAPPED = bytes(10) + b"\xff\xff"
-"""Begins an IPv4 address in 16 bytes. A member may use either form, which is no move."""
 
 Address: TypeAlias = tuple[bytes, int]
 Place: TypeAlias = tuple[str, Address]
@@ -38,8 +37,8 @@ Place: TypeAlias = tuple[str, Address]
 
 
 def place_of(member: Member) -> Place:
-    """Return a member's name and gossip address."""
-    return member.name, (member.addr.removeprefix(_MAPPED), member.port)
+    """Return a member's name and gossip address. An IPv4 address in either form is one place."""
+    return member.name, (unmap_ipv4(member.addr), member.port)
 
 
 class HeldState(Struct, eq=False, gc=False):

@@ -37,7 +37,7 @@ from serfd.base.text import cut, shown
 from serfd.events import Member, MemberEvent, MemberEventKind, Status
 from serfd.plugin_host.delivery.failure_policy import CRASHES_MAX
 from serfd.plugin_host.delivery.logbook import Logbook
-from serfd.plugin_host.hook_calls import DONE, REFUSAL, HookResult, Outcome, hook_of
+from serfd.plugin_host.hook_calls import DONE, MEMBER_HOOKS, REFUSAL, HookResult
 from serfd.plugin_host.resync.call import Call
 from serfd.plugin_host.resync.fallback_joins import FallbackJoins
 from serfd.plugin_host.resync.record import STATES_MAX, HeldState, Place, ResyncRecord, place_of
@@ -88,6 +88,7 @@ class Resync:
 
     def __init__(self, agent: Agent, plugin: str, state_dir: Path | None) -> None:
         self._agent = agent
+        self._now: Callable[[], float] = agent.reactor.seconds
         self._plugin = plugin
         self._record = ResyncRecord(agent, plugin, state_dir)
         self._reaps = MissedReaps(agent, self._record, self._look_again)
@@ -95,6 +96,7 @@ class Resync:
         """Whether a call is made again after it has failed, or a restart has cut it off."""
         self._kinds_with_hook: set[MemberEventKind] = set()
         """A script counts as a hook."""
+        self._gets_joins = self._gets_updates = False
         self._leaves_on_move = False
         """Whether the plugin gets a move as a leave and a join, because it knows no updates."""
         self._with_handled_join: set[str] = set()
@@ -137,14 +139,16 @@ class Resync:
     @property
     def failing_hooks(self) -> list[str]:
         """The hooks that keep failing for some member."""
-        failing = [kind for kind, repeats in self._repeats.items() if repeats.keeps_failing]
-        failing += [UPDATE] if self._set_aside else []
-        return [hook_of(MemberEvent(kind, ())) for kind in dict.fromkeys(failing)]
+        return [
+            MEMBER_HOOKS[kind]
+            for kind, repeats in self._repeats.items()
+            if repeats.keeps_failing or (kind is UPDATE and self._set_aside)
+        ]
 
     @property
     def has_no_failed_update(self) -> bool:
         """Whether updates are followed, and none is left to repeat."""
-        return UPDATE in self._kinds_with_hook and not self._repeats[UPDATE]
+        return self._gets_updates and not self._repeats[UPDATE]
 
     @property
     def advice(self) -> str:
@@ -160,13 +164,10 @@ class Resync:
 
         `has_plain_pair` is true if a script for joins and one for leaves both get no updates.
         """
-        self._kinds_with_hook = {
-            kind for kind in FOLLOWED if hook_of(MemberEvent(kind, ())) in hooks
-        }
-        self._leaves_on_move = has_plain_pair or (
-            self._has_join_and_leave_hooks and UPDATE not in self._kinds_with_hook
-        )
-        self._record.follows_updates = UPDATE in self._kinds_with_hook
+        self._kinds_with_hook = kinds = {kind for kind in FOLLOWED if MEMBER_HOOKS[kind] in hooks}
+        self._gets_joins = JOIN in kinds
+        self._gets_updates = self._record.follows_updates = UPDATE in kinds
+        self._leaves_on_move = has_plain_pair or kinds - {FAILED} == {JOIN, LEAVE}
         self._next_turn_at = -inf  # the plugin may have been fixed
         self._reaps.follow(has_hook="member_reap" in hooks)
 
@@ -210,7 +211,7 @@ class Resync:
         self._with_handled_update.clear()
         self._in_question |= dict.fromkeys(self._record.names)
         # A reload may have removed the hook for updates, and then none is left to repeat.
-        for name in () if UPDATE in self._kinds_with_hook else self._record.names:
+        for name in () if self._gets_updates else self._record.names:
             self._forget_update(name)
         self.repeat_joins()
         self._reaps.review()
@@ -226,9 +227,7 @@ class Resync:
             return False
         # Joins and ends are followed even without a hook, since they keep the record. A missed end
         # is made up only for a recorded member, so even a pager's joins must be recorded.
-        return (
-            UPDATE in self._kinds_with_hook if event.kind is UPDATE else event.kind in self._repeats
-        )
+        return self._gets_updates if event.kind is UPDATE else event.kind in self._repeats
 
     def happened(self, event: MemberEvent) -> bool:
         """Take an event before it waits in the mailbox, where it may be merged or dropped.
@@ -240,7 +239,7 @@ class Resync:
         if event.kind is not UPDATE:
             for member in event.members:
                 self._in_question[member.name] = None
-        elif UPDATE not in self._kinds_with_hook:
+        elif not self._gets_updates:
             for member in event.members:
                 self._note_update(member)
         # The mailbox may drop a reap.
@@ -286,10 +285,10 @@ class Resync:
 
     def next_event(self) -> MemberEvent | None:
         """Return an event that the idle plugin needs now, or None."""
-        now = self._agent.reactor.seconds()
+        now = self._now()
         self._give_turn(now)
         needed, look_at = self._needed(now)
-        for kind in FOLLOWED if needed else ():
+        for kind in FOLLOWED:
             members = needed.get(kind)
             # A kind is passed over while the scripts of its last made-up call still run.
             if members and kind not in self._made_up_calls:
@@ -333,7 +332,7 @@ class Resync:
         if self._ends_before_next_join and event is self._ends_before_next_join[-1]:
             self._ends_before_next_join.pop()
         kind = event.kind
-        keys = [_key(event.kind, member) for member in event.members]
+        keys = [_key(kind, member) for member in event.members]
         if self.is_fallback(event):  # it leaves the record and the repeats as they are
             self._call_in_hook = Call(event, keys, self._fallback_ended)
             return
@@ -361,10 +360,9 @@ class Resync:
         That update is set aside, unless it is a move: its state stays recorded, and waits its turn.
         A call about several members is halved first, so that only the one at fault has to wait.
         """
-        if self._call_in_hook is None or self._call_in_hook.event.kind is not UPDATE:
-            return False
-        event = self._call_in_hook.event
-        if self.is_fallback(event):  # the joins for the new process take its place
+        event = self._call_in_hook.event if self._call_in_hook else None
+        # The joins for the new process take the place of a fallback.
+        if event is None or event.kind is not UPDATE or self.is_fallback(event):
             return False
         states = list(filter(None, map(self._record.find, event.before)))
         for state in states:
@@ -374,7 +372,7 @@ class Resync:
         if not (is_alone and states and states[0].crashes >= CRASHES_MAX):
             return False
         if not self._set_aside:
-            self._next_turn_at = self._agent.reactor.seconds() + SET_ASIDE_PAUSE
+            self._next_turn_at = self._now() + SET_ASIDE_PAUSE
         self._set_aside += states
         # A crash in a later turn puts the state back in line, but is not reported again.
         return states[0].crashes == CRASHES_MAX
@@ -382,14 +380,13 @@ class Resync:
     def hook_ended(self, result: HookResult) -> None:
         """Note how the hook for an event has ended."""
         self._end_call(result)
-        self._record.call_ended(is_repeated=result.outcome is not Outcome.DONE)
+        self._record.call_ended(is_repeated=not result.is_done)
 
     def _end_call(self, result: HookResult) -> None:
         call, self._call_in_hook = self._call_in_hook, None
         if call is not None:
             call.result = result
-            has_succeeded = result.outcome is Outcome.DONE
-            call.end(() if has_succeeded else (member.name for member in call.event.members))
+            call.end(() if result.is_done else (member.name for member in call.event.members))
 
     def waive(self, event: MemberEvent) -> None:
         """Count an event as handled without a call, because an operator has skipped it."""
@@ -413,11 +410,8 @@ class Resync:
 
         Returns the function to call when that work has ended; None if the event is not followed.
         """
-        return (
-            None
-            if self._call_in_hook is None
-            else partial(self._ended_late, self._call_in_hook.event)
-        )
+        call = self._call_in_hook
+        return None if call is None else partial(self._ended_late, call.event)
 
     # For the plugin `script`.
 
@@ -428,11 +422,6 @@ class Resync:
         self._look_again()
 
     # Before a call.
-
-    @property
-    def _has_join_and_leave_hooks(self) -> bool:
-        """Whether the plugin has hooks for both joins and leaves."""
-        return JOIN in self._kinds_with_hook and LEAVE in self._kinds_with_hook
 
     def _give_turn(self, now: float) -> None:
         """Let the first of the updates that are set aside be tried again, if that is due."""
@@ -468,7 +457,7 @@ class Resync:
         """Return the states in which the plugin may hold an event's members if the hook fails."""
         if not isinstance(event, MemberEvent):
             return ()
-        if event.kind is UPDATE and UPDATE in self._kinds_with_hook:
+        if event.kind is UPDATE and self._gets_updates:
             # After a failed update, the plugin may hold the old state or the new one. Only the
             # updates of live members count.
             changes = zip(event.before or event.members, event.members, strict=True)
@@ -498,13 +487,12 @@ class Resync:
     def _end_begins(self, kind: MemberEventKind, member: Member, *, is_made_up: bool) -> None:
         """Note that an end is being delivered: all places of the member are now owed one."""
         place = place_of(member)
-        places = self._record.places(member.name)
         self._repeat_join(member.name)  # a plugin that goes by names drops the member as a whole
         # A made-up end at a place that is owed one keeps the reason that is noted. It may be the
         # leave for an old address of a live member, whose present place must not become owed.
         if not is_made_up or place not in self._owed_ends:
             # A member ends once. Any other address that the plugin holds is one that it has left.
-            for other in places:
+            for other in self._record.places(member.name):
                 self._owed_ends.setdefault(other, UPDATE)
             self._owed_ends[place] = kind
         if self._owed_ends[place] is not UPDATE:
@@ -557,7 +545,7 @@ class Resync:
         """Return the events that a live member needs: ends at old places, a join, an update."""
         self._cancel_end(place_of(member))
         needs = self._ends_at_old_addresses(member)
-        is_behind = UPDATE in self._kinds_with_hook and bool(self._outdated_states(member))
+        is_behind = self._gets_updates and bool(self._outdated_states(member))
         # A plugin that has handled an update may remember the member's tags. While a later update
         # is failing, a join would overwrite them, and the repeated update would find nothing to do.
         # So the join is held back, and the fallback takes its place.
@@ -596,10 +584,11 @@ class Resync:
         # A real update has failed, the plugin has handled a join or an update of the member, the
         # updates keep failing, and the present state is recorded. The last matters because a
         # fallback records nothing itself.
+        name = member.name
         return (
-            member.name in self._fallbacks
-            and (member.name in self._with_handled_join or member.name in self._with_handled_update)
-            and self._repeats[UPDATE].keeps_failing_for(member.name)
+            name in self._fallbacks
+            and (name in self._with_handled_join or name in self._with_handled_update)
+            and self._repeats[UPDATE].keeps_failing_for(name)
             and self._record.find(member) is not None
         )
 
@@ -627,7 +616,7 @@ class Resync:
         # Nobody misses the member, so this node may have moved to another cluster. A leave takes
         # the member off the plugin's list, and pages nobody.
         if status is Status.FAILED and end.member is None and not self.repeats_failures:
-            if JOIN not in self._kinds_with_hook:
+            if not self._gets_joins:
                 for place in list(self._record.places(name)):
                     self._forget(place)
                 return None
@@ -641,7 +630,7 @@ class Resync:
         # The places for which no end has begun or been planned. In the usual case the member's own
         # place is among them, none of the three branches applies, and it ends as it is listed.
         unended = [recorded for recorded in places if recorded not in self._owed_ends]
-        if unended and place not in places and JOIN in self._kinds_with_hook:  # it has moved unseen
+        if unended and place not in places and self._gets_joins:  # it has moved unseen
             # The plugin does not know the last address, so the end names the newest that it knows.
             member = self._record.as_at(unended[-1], member)
         elif not unended and self._owed_ends.get(place) not in ENDS:  # its end has been handled
@@ -650,7 +639,7 @@ class Resync:
         elif self._owed_ends.get(place) in ENDS:  # its end has failed, or has left further states
             member = self._next_to_end(place, member)
         # A pager: its old places are forgotten after this end.
-        if JOIN not in self._kinds_with_hook:
+        if not self._gets_joins:
             return {KINDS[member.status]: member}
         needs = self._ends_at_old_addresses(member)
         kind = KINDS[member.status]
@@ -676,16 +665,16 @@ class Resync:
             self._forget(old.pop(0))
         # A live member has moved, and the plugin gets updates. Decide which old places an update
         # takes away, and leave only the others in `old`, which get ends.
-        if KINDS[member.status] is JOIN and UPDATE in self._kinds_with_hook:
+        if KINDS[member.status] is JOIN and self._gets_updates:
             # No join will come, so an update must move the member.
-            if JOIN not in self._kinds_with_hook:
+            if not self._gets_joins:
                 for place in old:
                     if place not in self._under_way:
                         self._cancel_end(place)
             if not self._leaves_on_move:
                 # Updates take the oldest place away, and all if the plugin has no leave for them.
                 places = list(self._record.places(member.name))
-                updated = places[:1] if self._has_join_and_leave_hooks else places
+                updated = places[:1] if {JOIN, LEAVE} <= self._kinds_with_hook else places
                 # A place that is owed an end already still gets it.
                 old = [place for place in old if place not in updated or place in self._owed_ends]
             # Some scripts get the move as a leave and a join, and others want the update.
@@ -705,7 +694,7 @@ class Resync:
             # A failure that is still owed stays a failure. A move is delivered as a leave.
             kind = FAILED if self._owed_ends.get(place) is FAILED else LEAVE
             # Without a hook for joins, the plugin keeps no list from which to drop the place.
-            if JOIN not in self._kinds_with_hook or kind not in self._kinds_with_hook:
+            if not self._gets_joins or kind not in self._kinds_with_hook:
                 self._forget(place)
             # A call has only one address of a member, so its other places wait for a later call.
             elif kind not in needs:
@@ -722,14 +711,14 @@ class Resync:
     def _next_to_end(self, place: Place, member: Member) -> Member:
         """Return `member` in the state that the next end at a recorded place takes away."""
         # A pager and scripts get only one end, which has the last tags.
-        if JOIN not in self._kinds_with_hook or self.scripts.are_used:
+        if not self._gets_joins or self.scripts.are_used:
             return self._record.as_at(place, member)
         # The newest state comes first, unless its end has failed.
         return _next_of(reversed(self._record.states(place))).applied_to(member)
 
     def _refused_states(self) -> Iterator[Member]:
         """Yield members in the former states that the hooks keep failing to take away."""
-        if UPDATE not in self._kinds_with_hook or self.scripts.are_used:
+        if not self._gets_updates or self.scripts.are_used:
             return
         for name in self._in_question:
             live = self._live(name)
@@ -760,33 +749,34 @@ class Resync:
                 self.scripts.forget(member.name)
         failed = []
         for old, member, key in zip(call.event.before or members, members, call.keys, strict=True):
+            name = member.name
             # A later call decides about the member, even if it has ended first. This call has only
             # taken its own state away.
             if self._under_way.get(key) is not call:
                 # The state stays if it has been recorded again since this call began.
-                if kind is not JOIN and member.name not in call.failed:
+                if kind is not JOIN and name not in call.failed:
                     self._record.remove_unless_added(old, since=call.additions)
                 continue
             del self._under_way[key]
-            self._in_question[member.name] = None
-            if member.name in call.failed:
+            self._in_question[name] = None
+            if name in call.failed:
                 failed.append(member)
                 # A join takes no state away. After an update or end, `failed_at` makes `_next_of`
                 # try the member's other states first.
                 state = None if kind is JOIN else self._record.find(old)
                 if state:
-                    state.failed_at = self._agent.reactor.seconds()
+                    state.failed_at = self._now()
             else:
                 self._repeats[kind].end(key)
                 if kind is JOIN:
-                    self._with_handled_join.add(member.name)
-                    self._fallbacks.end(member.name)
+                    self._with_handled_join.add(name)
+                    self._fallbacks.end(name)
                 elif kind is UPDATE:
                     self._update_handled(old, member, since=call.additions)
                 else:
                     self._end_handled(member)
-                if self._is_settled(member.name):
-                    del self._in_question[member.name]
+                if self._is_settled(name):
+                    del self._in_question[name]
         if failed:
             self._failed(call, failed)
             # Only a real update earns a fallback, and not if the hook has merely postponed it. A
@@ -806,25 +796,27 @@ class Resync:
         """
         self._update_still_due.discard(new.name)
         self._with_handled_update.add(new.name)
+        place = place_of(old)
+        has_moved = place != place_of(new)
         # Updates are under way by name, so a call under this place is a join or an end.
-        if place_of(old) == place_of(new) and place_of(old) in self._under_way:
+        if not has_moved and place in self._under_way:
             self._record.remove_unless_added(old, since=since)  # a later end or join decides
             return
         state = self._record.find(old)
         present = self._record.find(new)
         # Remove nothing if either state has left the record meanwhile, or if the old place is owed
         # an end, which will take its states away.
-        if state is None or present is None or place_of(old) in self._owed_ends:
+        if state is None or present is None or place in self._owed_ends:
             return
         if state.crashes >= CRASHES_MAX:  # the outage is probably over, so the others need not wait
             self._next_turn_at = -inf
         present.crashes = 0
-        if self._leaves_on_move and place_of(old) != place_of(new):
+        if self._leaves_on_move and has_moved:
             # The scripts that get no updates still need the leave at the old address.
-            self._owed_ends[place_of(old)] = UPDATE
+            self._owed_ends[place] = UPDATE
         # `remove` refuses the last state of a place. Then the member has moved, and the place goes.
         elif state is not present and not self._record.remove(state):
-            self._forget(place_of(old))
+            self._forget(place)
 
     def _end_handled(self, member: Member) -> None:
         """Remove the state that a successful end has taken away.
@@ -833,16 +825,15 @@ class Resync:
         """
         # The end does not stand for a live member's update that is still under way.
         # Nor does the leave for a move. Any other end makes the member's failed updates pointless.
-        keeps_update = (
-            self._owed_ends.get(place_of(member)) is UPDATE or member.name in self._under_way
-        )
+        place = place_of(member)
+        keeps_update = self._owed_ends.get(place) is UPDATE or member.name in self._under_way
         if not keeps_update or self._live(member.name) is None:
             self._forget_update(member.name)
-        is_whole = JOIN not in self._kinds_with_hook or self.scripts.done_for(place_of(member))
+        is_whole = not self._gets_joins or self.scripts.done_for(place)
         state = None if is_whole else self._record.find(member)
         # `remove` refuses the last state of a place, and then the place goes as a whole.
         if not state or not self._record.remove(state):
-            self._forget(place_of(member))
+            self._forget(place)
 
     def _is_settled(self, name: str) -> bool:
         """Whether the plugin is plainly right about a member, which saves a call of `_needed`."""
@@ -857,9 +848,8 @@ class Resync:
     def _failed(self, call: Call, members: Sequence[Member]) -> None:
         """Plan the repeat of a call for the members for which it has failed, within the limits."""
         kind = call.event.kind
-        now = self._agent.reactor.seconds()
         keys = [_key(kind, member) for member in members]
-        self._repeats[kind].failed(keys, now, call.result.retry_in)
+        self._repeats[kind].failed(keys, self._now(), call.result.retry_in)
         if kind is UPDATE:
             self._update_still_due.update(member.name for member in members)
             if any(len(self._record.states(place_of(member))) >= STATES_MAX for member in members):
@@ -869,7 +859,7 @@ class Resync:
             log.error(
                 "plugin %s: %s keeps failing for %d members, and is not repeated for %d more",
                 self._plugin,
-                hook_of(call.event),
+                MEMBER_HOOKS[kind],
                 REPEATED_ENDS_MAX,
                 len(members),
             )
@@ -879,12 +869,12 @@ class Resync:
     def _owe_fallbacks(self, members: Sequence[Member], *, is_refused: bool) -> None:
         """Take members whose real update has failed. Scripts see no former tags to refuse."""
         # A fallback ends in a join, so it is of no use without that hook.
-        if JOIN in self._kinds_with_hook and not self.scripts.are_used:
+        if self._gets_joins and not self.scripts.are_used:
             for member in members:
                 self._fallbacks.owe(member.name, is_refused=is_refused)
 
     def _fallback_ended(self, call: Call) -> None:
-        self._fallbacks.ended(call, self._agent.reactor.seconds())
+        self._fallbacks.ended(call, self._now())
         self._may_have_event = True
 
     def _ended_late(self, event: MemberEvent) -> None:
@@ -892,7 +882,7 @@ class Resync:
         for member in event.members:
             name = member.name
             place = place_of(member)
-            live = self._live(member.name)
+            live = self._live(name)
             # A late end may have removed a member that has returned since.
             if event.kind in ENDS:
                 if live is not None:
@@ -901,14 +891,12 @@ class Resync:
             # A late join or update may have stored a state that is no longer true. Recording it
             # again makes an end or an update take it away.
             is_elsewhere = live is None or place_of(live) != place
-            if is_elsewhere or UPDATE in self._kinds_with_hook:
+            if is_elsewhere or self._gets_updates:
                 self._record.add((member,))
                 self._in_question[name] = None
             # The late work may also have overwritten the present address or tags. Without a hook
             # for updates, only a join can bring the tags back.
-            if is_elsewhere or (
-                UPDATE not in self._kinds_with_hook and live and live.tags != member.tags
-            ):
+            if is_elsewhere or (not self._gets_updates and live and live.tags != member.tags):
                 self._under_way.pop(place, None)
                 self._repeat_join(name)
         self._restore_successors(event)

@@ -5,22 +5,23 @@ n3 is never reaped from it, and an inventory would keep n3 for ever.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from serfd.agent.agent import Agent
 from serfd.events import MemberEvent, MemberEventKind
 from serfd.plugin_host.resync.record import ResyncRecord
 
 
+@dataclass(eq=False, repr=False)
 class MissedReaps:
     """A reap is due when this node neither lists nor remembers the member."""
 
-    def __init__(self, agent: Agent, record: ResyncRecord, look_again: Callable[[], None]) -> None:
-        self._agent = agent
-        self._record = record
-        self._look_again = look_again
-        self._unfollow: Callable[[], None] | None = None
-        self.may_be_due = False
-        """Whether `next_event` may have an event, now or when this node's doubts end."""
+    _agent: Agent
+    _record: ResyncRecord
+    _look_again: Callable[[], None]
+    _unfollow: Callable[[], None] | None = None
+    may_be_due: bool = False
+    """Whether `next_event` may have an event, now or when this node's doubts end."""
 
     def follow(self, *, has_hook: bool) -> None:
         """Note whether the plugin has `member_reap`."""

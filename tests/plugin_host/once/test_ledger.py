@@ -179,7 +179,7 @@ def test_only_a_witness_vouches_that_an_event_was_replaced(n1, n2, arrivals, is_
 
 @pytest.mark.parametrize(("handled", "is_replaced"), [(6, True), (4, False)])
 def test_a_stored_event_needs_no_witness(n1, n2, handled, is_replaced):
-    n1.replacements.restarted([deploy(5)])
+    n1.replacements.replaceable.add(user_item(deploy(5)).digest)
     call(n2, claim_deploy(n2, handled), 0)
     ask(n1, poll := claim_deploy(n1, 5), n2, 0)
     assert (not poll.open_items) == is_replaced
