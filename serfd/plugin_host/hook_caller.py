@@ -188,7 +188,7 @@ class HookCaller:
     def _run_callback(self, call: HookCall, function: Callable[..., object], *args: object) -> bool:
         """Run a callback of a port or of asyncio; return whether it succeeded."""
         try:
-            self._run_timed(call, function, args)
+            self._run_timed(call, function, *args)
         except _ERRORS as error:
             self._callback_failed(call, error)
             return False
@@ -215,7 +215,7 @@ class HookCaller:
         first_thread_number = self._threads.begun
         outer_pool = CURRENT_POOL.set(self._pool)  # tasks inherit it
         try:
-            result = self._run_timed(call, function, args)
+            result = self._run_timed(call, function, *args)
             if result is None:
                 return DONE
             if not isinstance(result, Awaitable):
@@ -305,9 +305,7 @@ class HookCaller:
         notes = "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
         self._tally.failed(f"{call}: {error_text(error)}{notes}", place=place)
 
-    def _run_timed(
-        self, call: HookCall, function: Callable[..., object], args: tuple[object, ...]
-    ) -> object:
+    def _run_timed(self, call: HookCall, function: Callable[..., object], *args: object) -> object:
         """Run a step and count its time; log it if it stalled the daemon."""
         if self._seconds is None or self._is_timing:
             return function(*args)

@@ -33,7 +33,14 @@ from serfd.plugin_host.loading.building import LoadedPlugin as LoadedPlugin
 from serfd.plugin_host.loading.building import Prepared, build, prepare
 from serfd.plugin_host.loading.checking import UnknownKeys, typed_settings
 from serfd.plugin_host.loading.drop_ins import DropIns, Refusal, is_switched_off, plugins_in
-from serfd.plugin_host.loading.finding import Found, InstalledPlugin, Places, PluginFile, UnsafeFile
+from serfd.plugin_host.loading.finding import (
+    Found,
+    InstalledPlugin,
+    Places,
+    PluginFile,
+    UnsafeFile,
+    run_plugin_code,
+)
 from serfd.plugin_host.loading.options import PluginOptions, read_options, split_table
 from serfd.plugin_host.loading.tls_files import check_tls_files, names_tls_files
 from serfd.plugin_host.loading.traits import declared_traits
@@ -297,10 +304,12 @@ class _Loader:
         # later applies the plugin's own table.
         resyncs = self._config.resync_members
         if isinstance(found, PluginFile) and found.is_bundled:
-            found = structs.replace(found, traits=declared_traits(found.path, table))
+            read = partial(declared_traits, found.path, table)
+            traits = run_plugin_code(read, f"plugin {name!r} cannot be imported", found)
+            found = structs.replace(found, traits=traits)
             options = options._replace(
-                once=found.traits.needs_once,
-                resync_members=False if resyncs is False and found.traits.takes_resync else None,
+                once=traits.needs_once,
+                resync_members=False if resyncs is False and traits.takes_resync else None,
             )
         else:
             options = options._replace(

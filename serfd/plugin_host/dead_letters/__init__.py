@@ -9,7 +9,7 @@ enters this folder. docs/spec/deliveries.md has the rules.
 | `listing.py` | makes the rows and the notes of the list |
 | `sharing.py` | chooses the rows that other members get |
 | `reminders.py` | makes the notes of `serfctl status` about events that wait for a person |
-| `delivery_view.py` | decides what may be retried or skipped; it has no I/O |
+| `delivery_view.py` | gathers the events, and decides which may be retried or skipped |
 | `failure_rows.py` | keeps the failed events in the plugin's journal |
 | `old_failures.py` | moves those of former formats there |
 """
