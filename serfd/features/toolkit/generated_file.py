@@ -37,9 +37,7 @@ from serfd.features.toolkit.file_digest import Digests
 from serfd.features.toolkit.file_members import FileMembers
 from serfd.features.toolkit.file_on_disk import FileOnDisk, content_of
 from serfd.features.toolkit.file_programs import FilePrograms, ProgramError
-from serfd.features.toolkit.file_settings import FileSettings as FileSettings
-from serfd.features.toolkit.file_settings import ServiceListSettings as ServiceListSettings
-from serfd.features.toolkit.file_settings import common_file_settings
+from serfd.features.toolkit.file_settings import FileSettings, common_file_settings
 from serfd.features.toolkit.run_progress import Phrases
 from serfd.features.toolkit.runs import Runs
 from serfd.features.toolkit.verifier import url_in
