@@ -111,12 +111,14 @@ def checked(method: F) -> F:
     @wraps(method)
     def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
         positional, named = parameters()
-        for parameter, given in zip(positional, args):  # noqa: B905 - the keyword takes longer
+        index = 0
+        for parameter in positional[: len(args)]:
+            given = args[index]
             if type(given) is not parameter.usual or (type(given) is str and not given.isascii()):
-                args = (*map(_Parameter.converted, positional, args), *args[len(positional) :])
-                break
+                args = (*args[:index], parameter.converted(given), *args[index + 1 :])
+            index += 1  # noqa: SIM113 - enumerate takes longer
         for name, given in kwargs.items():
-            if name in named:
+            if name in named and (type(given) is not named[name].usual or type(given) is str):
                 kwargs[name] = named[name].converted(given)
         return method(self, *args, **kwargs)
 
