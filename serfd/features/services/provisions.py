@@ -53,21 +53,20 @@ class _Entry(NamedTuple):
     """Why the instance is invalid; empty if it is valid."""
 
 
-class Provisions:
+class Provisions(msgspec.Struct, eq=False):
     """Decides which provided instances join those of the configuration and of programs."""
 
-    def __init__(self, check_room: Callable[[Definitions], None]) -> None:
-        """`check_room` raises CommandError if the node cannot announce these instances."""
-        self._check_room = check_room
-        self._entries: dict[_Key, _Entry] = {}
-        self._admitted: dict[_Key, Definitions] = {}
-        self._refused: dict[_Key, str] = {}
-        self.definitions = Definitions()
-        """All that were admitted."""
-        # The registry fills this from its stored state, so that their maintenance is kept.
-        self.awaited_since_start: dict[str, str] = {}
-        """Instances that were in maintenance before a restart, each with its plugin, until that
-        has provided its instances again."""
+    _check_room: Callable[[Definitions], None]
+    """Raises CommandError if the node cannot announce these instances."""
+    _entries: dict[_Key, _Entry] = {}
+    _admitted: dict[_Key, Definitions] = {}
+    _refused: dict[_Key, str] = {}
+    definitions: Definitions = Definitions()
+    """All that were admitted."""
+    # The registry fills this from its stored state, so that their maintenance is kept.
+    awaited_since_start: dict[str, str] = {}
+    """Instances that were in maintenance before a restart, each with its plugin, until that has
+    provided its instances again."""
 
     def replace(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> bool:
         """Replace all instances of a plugin; return whether that changes anything for `admit`."""
@@ -175,7 +174,7 @@ class Provisions:
         """Raise CommandError if one of these ids is a plugin's."""
         provided = self.definitions
         checked = {provided.checks[check].instance for check in provided.checks.keys() & checks}
-        if taken := (provided.instances.keys() & instances) | (provided.instances.keys() & checked):
+        if taken := provided.instances.keys() & checked.union(instances):
             instance = min(taken)
             plugin = self.owners(taken)[instance]
             raise CommandError(f"the instance {instance!r} belongs to the plugin {plugin!r}")

@@ -122,7 +122,7 @@ class Checks:
         # Only now: `_before_first_result` has judged the new checks by the previous instances.
         self._defined = defined
         self._instances = self.registrations.instances
-        if self._rounds is None and self._defined:
+        if self._rounds is None and defined:
             file = self._path("service-reports.json")
             self._rounds = self._owner.rounds(self._result_came, rate=RATE_MAX, file=file)
             self._rounds.is_in_maintenance = self._is_subject_withdrawn
@@ -130,9 +130,7 @@ class Checks:
             self._rounds.lists_warning = lambda check: self._defined[check].settings.report_warnings
             self._rounds.initial_status = self._initial_status
         if self._rounds is not None:
-            self._rounds.run(
-                {check: definition.plan for check, definition in self._defined.items()}
-            )
+            self._rounds.run({check: definition.plan for check, definition in defined.items()})
             self._rounds.review_problems(check for check in changed if check in defined)
             # A plugin may give the status of an instance that it provides. That status appears as a
             # check which never runs, and whose result is set here.
@@ -236,7 +234,7 @@ class Checks:
     @property
     def is_plugin_running(self) -> bool:
         """Whether a plugin is checking the node."""
-        return any(checks.is_running for checks in self._by_plugin.values())
+        return bool(self._rounds_of_plugins())
 
     def listed(self) -> list[CheckStatus]:
         """Return the defined checks with their latest output, sorted by id."""
@@ -290,10 +288,8 @@ class Checks:
             verdicts.append(next(best for best in (True, None, False) if best in found))
         if name in self._defined:
             verdicts.append(self._check_passes(name))
-        for checks in self._by_plugin.values():
-            if checks.rounds is None:
-                continue
-            if verdict := checks.rounds.verdicts.get(name):
+        for rounds in self._rounds_of_plugins():
+            if verdict := rounds.verdicts.get(name):
                 if verdict.health is None:
                     return None
                 verdicts.append(verdict.health is not Health.CRITICAL)
@@ -331,8 +327,11 @@ class Checks:
 
     # Steps.
 
+    def _rounds_of_plugins(self) -> "list[Rounds]":
+        return [checks.rounds for checks in self._by_plugin.values() if checks.rounds]
+
     def _all_rounds(self) -> "Iterable[Rounds]":
-        return filter(None, [self._rounds, *(checks.rounds for checks in self._by_plugin.values())])
+        return filter(None, [self._rounds, *self._rounds_of_plugins()])
 
     def _path(self, name: str) -> Path | None:
         return None if self.state_dir is None else self.state_dir / name
@@ -358,10 +357,8 @@ class Checks:
             for check in self.registrations.instances.checks.get(instance, ()):
                 assert self._rounds is not None
                 yield self._rounds, check
-            for checks in self._by_plugin.values() if instance == NODE else ():
-                rounds = checks.rounds
-                if rounds is not None:
-                    yield from ((rounds, check) for check in rounds.verdicts)
+            for rounds in self._rounds_of_plugins() if instance == NODE else ():
+                yield from ((rounds, check) for check in rounds.verdicts)
 
     def _status(self, check: str) -> Health:
         """Return a check's status; before any result, the inherited or the configured one."""

@@ -139,9 +139,10 @@ class Candidates:
 
         The arguments are what only this node knows.
         """
+        index = self._index
         me = self._agent.name
         elected = self.elected(key)
-        order = rank(key, self._rules.prefer, self._index.hashes)
+        order = rank(key, self._rules.prefer, index.hashes)
         voters = self._voters(order)
         # If the first members in the order are all unfit or new, or a later one has `own-KEY`, the
         # elected one is not among them. It must be a voter to be able to hold.
@@ -156,20 +157,20 @@ class Candidates:
         if last is not None and last.status is Status.ALIVE:
             voters.add(last_owner)
         # The second is the target of a move, which may come too late in the order to be a voter.
-        if may_add_voters and chosen in self._index.candidates:
+        if may_add_voters and chosen in index.candidates:
             voters.add(chosen)
         # However many of the first are in maintenance, a holder needs a successor that votes.
-        away = self._index.in_maintenance
+        away = index.in_maintenance
         if may_add_voters and not voters.isdisjoint(away):
-            voters.update(nlargest(2, self._index.candidates - away, key=order))
-        candidates = voters & self._index.candidates
+            voters.update(nlargest(2, index.candidates - away, key=order))
+        candidates = voters & index.candidates
         # A drain sets `health=maint`, which can make the holder unwell. It stays a candidate in its
         # own view, so that it lets go only when it has a successor (`Overrides.apply`).
-        if is_held and me in self._index.unwell and self._agent.resources.is_drained:
+        if is_held and me in index.unwell and self._agent.resources.is_drained:
             voters.add(me)
             candidates.add(me)
         # This node knows its own fitness better than its tag, which may be late or lack room.
-        unfit = self._index.with_tag(UNFIT + key) - {me}
+        unfit = index.with_tag(UNFIT + key) - {me}
         if not is_fit:
             unfit.add(me)
         if self.is_released:
@@ -179,17 +180,17 @@ class Candidates:
             candidates, key=lambda name: (name not in unfit, name in sticking, order(name))
         )
         # Unless a witness has failed, the view gets the index's own set, which is updated in place.
-        failed = [name for name, status in self._index.witnesses.items() if status is Status.FAILED]
+        failed = [name for name, status in index.witnesses.items() if status is Status.FAILED]
         return View(
             voters=tuple(sorted(voters)),
             order=tuple(reversed(worst_first)),
             settled=self._newcomers.settled_among(candidates),
             unfit=unfit,
-            unwell=self._index.unwell,
-            failed=self._index.failed.union(failed) if failed else self._index.failed,
+            unwell=index.unwell,
+            failed=index.failed.union(failed) if failed else index.failed,
             minds_maintenance=self._minds_maintenance,
             # Everybody who may vote, witnesses aside, is in maintenance: no holder is no outage.
-            is_taken_out=0 < len(self._index.in_maintenance) == len(self._index.hashes),
+            is_taken_out=0 < len(index.in_maintenance) == len(index.hashes),
         )
 
     def why_excluded(self, voters: Collection[str]) -> str:

@@ -59,7 +59,10 @@ class VoterIndex:
         """Apply the changes of members since the last call."""
         for name, (_, member) in self._watch.changes().items():
             before = self._facts(name)
-            self._forget(name)
+            for table in self.hashes, self.tagged, self.witnesses, self._health:
+                table.pop(name, None)
+            for group in self.candidates, self.unwell, self.failed, self.in_maintenance:
+                group.discard(name)
             if member is not None:
                 self._add(member)
             if self._facts(name) != before:
@@ -90,12 +93,6 @@ class VoterIndex:
             name in group for group in (self.hashes, self.candidates, self.unwell, self.failed)
         ]
         return groups, self._health.get(name), self.tagged.get(name), self.witnesses.get(name)
-
-    def _forget(self, name: str) -> None:
-        for table in self.hashes, self.tagged, self.witnesses, self._health:
-            table.pop(name, None)
-        for group in self.candidates, self.unwell, self.failed, self.in_maintenance:
-            group.discard(name)
 
     def _add(self, member: Member) -> None:
         name = member.name

@@ -64,11 +64,12 @@ class Lease:
             self._status,
             advanced=self._advanced,
             renewed=self._renewed,
-            mark_raised=self._mark_raised,
+            mark_raised=lambda: self.mark_heard(),  # a plugin may replace that function
         )
         self._departures = Departures(agent.member)
         self._when_abandoned: list[Callable[[], None]] = []
-        self._recovery_listeners: list[Callable[[], None]] = []
+        self._on_recovery: Callable[[], None] = lambda: None
+        """Is called when the warning of `_set_condition` ends, as when another member succeeds."""
         self._last_reported: tuple[str, str, bool, list[str]] = ("", "", False, [])
         self.mark_heard: Callable[[], object] = lambda: None
         """Is called when a vote has raised `mark`, the holders' progress. A plugin may set it."""
@@ -273,10 +274,6 @@ class Lease:
         if self._status.set_condition(condition, fault):
             self._driver.step()
 
-    def _when_recovered(self, function: Callable[[], None]) -> None:
-        """Have `function` called when such a warning ends, as when another member succeeds."""
-        self._recovery_listeners.append(function)
-
     # For `Scores`.
 
     @property
@@ -366,8 +363,8 @@ class Lease:
             self._driver.step()
         if order.chosen_for:
             self.choose(order.chosen_for)
-        for listener in self._recovery_listeners if order.has_recovered else ():
-            listener()
+        if order.has_recovered:
+            self._on_recovery()
 
     def _advanced(self) -> None:
         self._note_holder()
@@ -376,9 +373,6 @@ class Lease:
 
     def _renewed(self) -> None:
         self.granted_until = max(self.granted_until, self._state.expiry)
-
-    def _mark_raised(self) -> None:
-        self.mark_heard()  # a plugin may replace this function at any time
 
     def _note_holder(self) -> None:
         """Update `granted_until` and `last_holder`, and call `moved` if there is news for it."""

@@ -48,7 +48,7 @@ class LeaseDriver:
     """Is called in each full step, after the transitions and before the ballots."""
     renewed: Callable[[], None]
     """Is called when a vote may have prolonged the lease without a full step."""
-    mark_raised: Callable[[], None]
+    mark_raised: Callable[[], object]
     """Is called when a vote has raised the watermark."""
 
     def __post_init__(self) -> None:

@@ -23,7 +23,6 @@ from serfd.agent.arguments import checked, checks_arguments
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.config.durations import AUTO_SECONDS, Seconds
 from serfd.features.failover.holding.holder import LOOK_INTERVAL, RETRY_MAX, Holder
-from serfd.features.failover.leases.lease_problems import subject_of
 from serfd.features.failover.protocol.terms import STEPS, View
 from serfd.features.failover.resources.fitness import GIVE_UP_AFTER, Fitness
 from serfd.features.failover.resources.groups import Groups, NoLeaderError
@@ -234,7 +233,7 @@ class OwnedResource:
         )
         # While a unit fails to start, `Fitness` lets this node try for longer each time before it
         # gives the group up. That ends when the daemon reports that the resource works somewhere.
-        self._lease._when_recovered(lambda: self._leader()._fitness.giving_up.reset_turns())
+        self._lease._on_recovery = lambda: self._leader()._fitness.giving_up.reset_turns()
         return self._supervision.holder_changed
 
     # What is known.
@@ -424,7 +423,7 @@ class OwnedResource:
         try:
             self._groups.followed_by(self)
         except NoLeaderError as why:
-            subject = subject_of(self._agent, self.name)
+            subject = self._lease.subject
             cause = f"{subject} cannot start: {why}"
             remedy = "correct `follows`, or set own_process = false for both plugins; then reload"
             self._agent.logger.error("%s", cause)

@@ -25,7 +25,7 @@ from serfd.base.errors import CommandError, UnavailableError
 from serfd.base.problems import Diagnosis, NodeProblem
 from serfd.base.text import shown
 from serfd.config.settings import GossipConfig
-from serfd.events import Member, Status, Trust
+from serfd.events import Status, Trust
 from serfd.features.services.registry import Registry
 from serfd.features.status.doctor.findings import Here, findings, unaccepted_address, untested
 from serfd.features.status.doctor.listening import checked_at_loopback, try_announced_address
@@ -295,7 +295,7 @@ class Doctor(Struct, eq=False):
         rest = [member for member in others if member.status is status and member.name != wanted]
         chosen += self._rng.sample(rest, min(len(rest), SAMPLE - len(chosen)))
         return [
-            Visit(agent, member.name, _address(member))
+            Visit(agent, member.name, Address(member.ip, member.port))
             for member in sorted(chosen, key=lambda member: member.name)
         ]
 
@@ -390,10 +390,6 @@ class Doctor(Struct, eq=False):
                 nodes.append(str(visit.address))
             found.append(structs.replace(problem, severity="warning", nodes=tuple(nodes)))
         return found
-
-
-def _address(member: Member) -> Address:
-    return Address(member.ip, member.port)
 
 
 async def _all(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
