@@ -83,8 +83,8 @@ class Resources:
         self._listeners: dict[int, Callable[[Order], None]] = {}
         self._reports: dict[int, Report] = {}
         self._report_changes = Wakeup(agent.reactor)
+        # Whether this node takes nothing, and gives up what another candidate can take.
         self.is_drained = False
-        """Whether this node takes nothing, and gives up what another candidate can take."""
         self._is_stopping = False
         self._awaiting_successor: set[int] = set()
         """The sessions that have held since this node was drained."""
