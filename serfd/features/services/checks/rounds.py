@@ -61,7 +61,7 @@ class Rounds:
         self.is_in_maintenance: Callable[[str], bool] = lambda _: False
         """Whether a check's subject is withdrawn, so that its failures are no flapping."""
         self.is_outage: Callable[[str], bool] = lambda _: False
-        """Whether it is an outage if a check is critical; see `review_problems`."""
+        """Whether it is an outage if a check is critical; see `review_outages`."""
         self.lists_warning: Callable[[str], bool] = lambda _: True
         """Whether it is a problem if a check warns; see `review_problems`."""
         self.initial_status: Callable[[str], Health] = lambda _: Health.CRITICAL
