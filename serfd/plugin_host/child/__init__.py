@@ -17,7 +17,8 @@ A new member of the plugins' `Agent` needs no code here if it follows these rule
 
 - It uses only public members of the daemon's `Agent`, or it is a member of `NodeView`.
 - What is to be copied is built in, or a Struct, NamedTuple, dataclass, Enum or exception of serfd.
-  Any other object arrives as a proxy, and each access to it waits for the daemon.
+  Any other object arrives as a proxy, as does one whose class has `eq=False`. Each access to a
+  proxy waits for the daemon.
 - A function that it passes to the daemon is a listener: the daemon never waits for its result.
 - A method that takes a listener returns a Deferred, or the function that ends the calls.
 - Any other method whose effect must end with the child returns a `Retraction`.

@@ -138,12 +138,13 @@ def _form(kind: Any) -> _Form | None:
         return _Form(lambda number: [float(number)], kind)
     if issubclass(kind, tuple):
         return _Form(iter, kind)
-    if issubclass(kind, Struct):
+    # A class without equality has state or an identity, which a copy would lose.
+    if issubclass(kind, Struct) and kind.__struct_config__.eq:
         names = kind.__struct_fields__
         # A struct without keyword-only fields can be rebuilt from positional arguments.
         if names == kind.__match_args__:
             return _Form(structs.astuple, kind)
-    elif dataclasses.is_dataclass(kind):
+    elif dataclasses.is_dataclass(kind) and kind.__eq__ is not object.__eq__:
         names = tuple(field.name for field in dataclasses.fields(kind))
     else:
         return None

@@ -2,6 +2,7 @@
 
 import gc
 import json
+from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
 
@@ -164,6 +165,19 @@ def test_values_keep_their_types():
     values += [BadRequest(400, "why")]
     copies = codec.unpack(codec.pack(values))
     assert [(type(each), repr(each)) for each in copies] == [(type(it), repr(it)) for it in values]
+
+
+def test_an_object_with_an_identity_is_lent_and_not_copied():
+    class Tally(Struct, eq=False):
+        __module__ = "serfd.example"
+
+    @dataclass(eq=False)
+    class Ledger:
+        __module__ = "serfd.example"
+
+    lent = {id(each): each for each in (Tally(), Ledger())}
+    codec = Codec(id, lent.get)
+    assert codec.unpack(codec.pack([*lent.values()])) == [*lent.values()]
 
 
 @pytest.mark.parametrize("name", [b"os:getpid", b"builtins:print", b"serfd.base.metrics:Metrics"])
