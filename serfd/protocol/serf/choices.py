@@ -91,4 +91,7 @@ def why_refused(envelope: str, members: Sequence[Member], missing: Sequence[Memb
 
 
 def _fields_of(envelope: str) -> tuple[str, tuple[str, ...], dict[str, str]]:
-    return _ENVELOPES.decode(as_bytes(envelope.removeprefix(PREFIX)))
+    try:
+        return _ENVELOPES.decode(as_bytes(envelope.removeprefix(PREFIX)))
+    except msgspec.DecodeError as error:  # in msgspec 0.19, that is no ValueError
+        raise ValueError(error) from None
