@@ -133,6 +133,7 @@ class Deliveries:
             deque[UserEvent](maxlen=FAILED_MAX) if self._tracks_own_work else None
         )
         """The events that were listed as missed before the plugin has named its filters."""
+        self._lost_before_filters = 0
         self.attempt: Attempt | None = None
         """The last call for which the plugin has begun to run scripts; `ScriptLink` sets it."""
 
@@ -243,6 +244,8 @@ class Deliveries:
         for event in listed or ():
             if not self.has_filter_for(event):
                 self.logbook.withdraw(event)
+        if listed is not None and self._lost_before_filters:
+            self.put_lost(self._lost_before_filters)
 
     def note_refusal(self, event: UserEvent, *, is_final: bool) -> None:
         """Note that a webhook has given an event up, which limits how many other members try."""
@@ -283,11 +286,14 @@ class Deliveries:
         return len(missed)
 
     def put_lost(self, count: int) -> None:
-        """Tell the plugin of user events that this member has missed for good."""
-        self.logbook.lost += count
-        self._tally.dropped += count
-        self.mailbox.put(Lost(count))
-        self.schedule()
+        """Tell a plugin that handles user events of those that this member has missed for good."""
+        if self._listed_as_missed is not None:
+            self._lost_before_filters += count
+        elif any(item.startswith(("*", "user")) for item in self._filters):
+            self.logbook.lost += count
+            self._tally.dropped += count
+            self.mailbox.put(Lost(count))
+            self.schedule()
 
     def arrived_at(self, key: int) -> float:
         """Return when the event with this key reached this member, in seconds since 1970."""

@@ -76,10 +76,6 @@ class OnceDeliveries(Deliveries):
         super().plugin_stopped()
         self._end_wait()
 
-    def note_filters(self, filters: Sequence[str]) -> None:
-        """Leave to other members the events that match none of these filters."""
-        self._filters = set(filters)
-
     def note_trial(self, event: UserEvent, *, is_trying: bool) -> None:
         """Let the gate tell the other members whether a webhook here keeps sending an event."""
         self.gate.note_refusal(event, Refusal.TRYING if is_trying else Refusal.NONE)

@@ -75,7 +75,7 @@ class ResyncDeliveries(Deliveries):
 
     def skip(self, event: Logged, key: int) -> None:
         """Drop an event; unless failures are repeated, do not make up for a waiting one."""
-        is_waiting = bool(key) and not (self.under_way and self.under_way.key == key)
+        is_waiting = key in dict(self.mailbox.items())  # the record has those that have begun
         if is_waiting and isinstance(event, MemberEvent) and not self.makes_up_for(event):
             self._resync.waive(event)
         super().skip(event, key)
@@ -117,7 +117,7 @@ class ResyncDeliveries(Deliveries):
     def _may_go_ahead(self, event: Pending) -> bool:
         # A change of members is not sent to the plugin's own process in advance, because it must
         # pass `_make_way` and `_begin`.
-        return type(event) is not MemberEvent
+        return type(event) is not MemberEvent and super()._may_go_ahead(event)
 
     def _make_up(self, event: MemberEvent) -> None:
         """Deliver an event that the plugin has missed or failed to handle.
@@ -145,6 +145,12 @@ class ResyncDeliveries(Deliveries):
         _ = self.call(call, self.hook_timeout).addCallback(ended)
 
     # After a hook.
+
+    def keep_open(self, delivery: Delivery) -> None:
+        """Also end the call about members: a script counts as done when it is queued."""
+        super().keep_open(delivery)
+        if type(delivery.pending) is MemberEvent:
+            self._resync.hook_ended(DONE)
 
     def _succeeded(self, delivery: Delivery, ending: Ending = "handled") -> None:
         super()._succeeded(delivery, ending)
