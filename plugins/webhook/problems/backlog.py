@@ -1,7 +1,7 @@
 """`Backlog`: decides which news goes into the next post, so that a refused text blocks no other.
 
 A receiver may refuse a text for good, for example because of a word in it. That alert is never
-dropped, but those that were refused less often go first. Notices that keep being refused together
+dropped, but those that were refused less often go first. Alerts that keep being refused together
 are split in halves, until the one at fault is alone.
 """
 
