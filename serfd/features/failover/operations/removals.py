@@ -23,7 +23,7 @@ if TYPE_CHECKING:  # a plugin's own process runs no node
 class Removals:
     """Deletes the tag `unfit-NAME` of each resource that this node no longer has.
 
-    `reports` returns this node's current reports; `removed` gets a plugin and a name.
+    `reports` returns this node's current reports; `gone_for_good` gets a plugin and a name.
     """
 
     _agent: "Agent"
