@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from serfd.hooks import Agent, UserEvent, hookimpl
+from serfd.hooks import Agent, Status, UserEvent, hookimpl
 
 
 class Joins:
@@ -28,3 +28,28 @@ def test_one_address_or_several_can_be_joined(
     plugin = cluster.load(Joins)
     cluster.user_event(name, addresses)
     assert plugin.answered == [answered]
+
+
+class Stops:
+    """Looks at its own node when it stops."""
+
+    def __init__(self, agent: Agent) -> None:
+        self.agent = agent
+        self.last_status: Status | None = None
+
+    @hookimpl
+    def stop(self) -> None:
+        self.last_status = self.agent.me.status
+
+
+@pytest.mark.parametrize("is_pruned", [True, False])
+def test_a_node_that_has_left_still_knows_itself_while_it_stops(serf_cluster, is_pruned):
+    cluster = serf_cluster(3, tombstone_timeout="1h" if is_pruned else "1s")
+    plugin = cluster.load(Stops)
+    node = cluster._hosts["n1"]
+    node.leave()
+    if is_pruned:
+        cluster.simulation.force_leave("n1", "n1", prune=True)
+    cluster.run(30)
+    node.stop()
+    assert plugin.last_status is Status.LEFT

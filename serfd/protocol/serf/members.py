@@ -279,9 +279,9 @@ class Members:
     # Forgetting.
 
     def reap(self, now: float, *, failed_after: float, left_after: float) -> list[MemberRecord]:
-        """Erase and return the members that failed or left more than these seconds ago."""
+        """Erase and return the other members that failed or left more than these seconds ago."""
         old = [r for r in self.failed.values() if now - r.left_at > failed_after]
-        old += [r for r in self.left.values() if now - r.left_at > left_after]
+        old += [r for r in self._others(self.left) if now - r.left_at > left_after]
         for record in old:
             self.erase(record)
         for name, intent in list(self.early_intents.items()):
@@ -298,14 +298,18 @@ class Members:
         if is_count_fine and self._names_size <= self.names_size_max:
             return None
         # Both dictionaries are in the order in which their members got that status.
-        oldest = [next(iter(gone.values())) for gone in (self.failed, self.left) if gone]
-        return min(oldest, key=lambda record: record.left_at, default=None)
+        oldest = (next(self._others(gone), None) for gone in (self.failed, self.left))
+        return min(filter(None, oldest), key=lambda record: record.left_at, default=None)
 
     def erase(self, record: MemberRecord) -> None:
         name = record.peer.name
         self._names_size -= _cost(name)
         self._clear_status(name)
         del self._records[name]
+
+    def _others(self, gone: Mapping[str, MemberRecord]) -> Iterator[MemberRecord]:
+        """Leave out this node's own record, which it needs after its leave until it has stopped."""
+        return (record for name, record in gone.items() if name != self.own_name)
 
     def _keep_early_intent(self, name: str, intent: Intent) -> IntentDecision:
         if name_fault(name) is not None:

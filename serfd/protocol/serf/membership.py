@@ -138,7 +138,7 @@ class Membership:
                     "forced", "EventMemberLeave (forced): %s %s", intent.node, ip
                 )
                 self.emit(decision.event, record)
-            if decision.spread and intent.prune:
+            if decision.spread and intent.prune and intent.node != self.own_name:
                 self._prune(record, intent.ltime)
         return decision.spread
 

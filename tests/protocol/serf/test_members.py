@@ -259,6 +259,15 @@ def test_of_too_many_members_those_gone_for_longest_are_surplus(limits: dict[str
     assert members.surplus() is None
 
 
+def test_a_node_that_has_left_is_not_its_own_surplus() -> None:
+    members = Members("me", members_max=1)
+    for ltime, name in enumerate(["me", "n1"], start=1):
+        members.joined(peer(name))
+        members.leave_intent(name, ltime, 0.0, own_leave=True)
+        members.gone(peer(name), float(ltime))
+    assert members.surplus() is members.get("n1")
+
+
 def test_an_intent_with_an_invalid_name_is_not_remembered() -> None:
     members = Members("me")
     for name in ("n" * 256, "é" * 128):
