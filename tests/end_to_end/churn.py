@@ -174,7 +174,8 @@ class Site:
         own = self._instances[agent.name]
         with agent.client() as client:
             if own and self._random.randrange(2):
-                client.maintenance(f"instance-{own[-1]}", enable=True, reason=f"ticket {number}")
+                reason = f"ticket {number}"
+                client.ask(commands.maintenance(f"instance-{own[-1]}", enable=True, reason=reason))
             else:
                 own.append(number)
                 table = instance(number) | {"check": {"ttl": "10s"}}
