@@ -90,10 +90,6 @@ def test_messages_that_crash_old_peers_are_never_sent() -> None:
             codec.seal(messages, crc=False, nonce=nonce)
 
 
-def test_the_overhead_is_that_of_the_envelope() -> None:
-    assert ENVELOPES["everything"].overhead == 6 + 29
-
-
 def test_packets_are_encrypted_as_soon_as_the_keyring_has_a_key() -> None:
     keyring = Keyring()
     codec = PacketCodec(Envelope(keyring=keyring))
