@@ -27,11 +27,11 @@ from serfd.hooks import (
     Member,
     Meta,
     RenderError,
-    Status,
     Watch,
     prometheus_group,
     prometheus_instances,
 )
+from serfd.hooks._bundled import is_alive
 
 
 class Plugin(FilePlugin):
@@ -61,7 +61,7 @@ class Plugin(FilePlugin):
         self._living: frozenset[tuple[bytes, int]] = frozenset()
         """The addresses of the living members, whether or not the settings select them."""
         super().__init__(agent, settings)
-        watch = agent.watch(_is_alive, self._living_changed, trusted=False)
+        watch = agent.watch(is_alive, self._living_changed, trusted=False)
         self._living = _addresses(watch.members)
 
     def renderer(self, settings: Settings) -> "Targets":
@@ -73,10 +73,6 @@ class Plugin(FilePlugin):
         if living != self._living:
             self._living = living
             self.file.changed()
-
-
-def _is_alive(member: Member) -> bool:
-    return member.status is Status.ALIVE
 
 
 def _addresses(members: Sequence[Member]) -> frozenset[tuple[bytes, int]]:
@@ -104,7 +100,7 @@ class Targets:
         members = [
             member
             for member in members
-            if _is_alive(member) or (member.addr, member.port) not in living
+            if is_alive(member) or (member.addr, member.port) not in living
         ]
         if self.settings.port is None and not self.settings.port_tag:
             instances = self.catalog().instances(members, self.settings.service)

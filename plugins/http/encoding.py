@@ -3,13 +3,13 @@
 import re
 from base64 import b64encode
 from collections.abc import Collection, Mapping
-from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
 from msgspec import UNSET
 
 from serfd.hooks import HttpAnswer, Instance, Member, later_values, readable
+from serfd.hooks._bundled import timestamp
 
 from .access import Caller
 from .models import InstanceJson, MemberJson, Session
@@ -43,7 +43,7 @@ def member_json(member: Member) -> MemberJson:
         dict(member.tags),
         member.status.text,
         member.versions[5],  # the version of the Serf protocol that it speaks
-        UNSET if member.since is None else time_json(member.since),
+        UNSET if member.since is None else timestamp(member.since),
     )
 
 
@@ -77,12 +77,6 @@ def payload_json(payload: bytes) -> dict[str, str]:
         return {"payload": payload.decode()}
     except UnicodeDecodeError:
         return {"payload_base64": b64encode(payload).decode()}
-
-
-def time_json(at: float | None = None) -> str:
-    """`2026-11-30T16:28:15.123Z`, by default now."""
-    moment = datetime.now(UTC) if at is None else datetime.fromtimestamp(at, UTC)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def number_in(version: str, epoch: str) -> int | None:

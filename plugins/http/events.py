@@ -11,9 +11,10 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from serfd.hooks import Agent, HttpAnswer, HttpRequest, HttpStream, Timer
+from serfd.hooks._bundled import timestamp
 
 from .access import Caller, Right
-from .encoding import json_of, number_in, time_json
+from .encoding import json_of, number_in
 from .router import Refused
 
 HISTORY_MAX = 1024
@@ -211,7 +212,7 @@ class EventLog:
         If there are `public_fields`, only admins get `fields`.
         """
         self._last += 1
-        time = time_json()
+        time = timestamp()
         public_data = None if public_fields is None else json_of({"time": time, **public_fields})
         bare = {key: value for key, value in fields.items() if not key.startswith("payload")}
         has_payload = len(bare) < len(fields)
@@ -267,7 +268,7 @@ class EventLog:
             first = first[-history:] if history else []
             if since:
                 data = json_of(
-                    {"time": time_json(), "reason": "the events since that id are no longer stored"}
+                    {"time": timestamp(), "reason": "the events since that id are no longer stored"}
                 )
                 first.insert(0, form.record("reset", data, self.last_id))
             if snapshot is not None:

@@ -7,9 +7,10 @@ from typing import Literal
 from msgspec import structs
 
 from serfd.hooks import HttpAnswer, Struct
+from serfd.hooks._bundled import timestamp
 
 from .access import Right
-from .encoding import answer_json, time_json
+from .encoding import answer_json
 from .router import Call, Route, seconds_of
 
 
@@ -68,7 +69,7 @@ async def _move(call: Call) -> HttpAnswer:
 
 def _json(resource: Struct) -> ResourceJson:
     fields = structs.asdict(resource)
-    since = None if fields["since"] is None else time_json(fields["since"])
+    since = None if fields["since"] is None else timestamp(fields["since"])
     names = {field: fields[field] or None for field in ("holder", "returns_to")}
     return ResourceJson(**{**fields, **names, "since": since})
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 
 from serfd.hooks import Agent, Rendezvous, Status
-from serfd.hooks._bundled import may_act
+from serfd.hooks._bundled import LIVING, may_act
 
 from .posting import Poster
 from .questions import Questions
@@ -39,7 +39,7 @@ class Peers:
     def may_answer(self, name: str) -> bool:
         """Whether a member is still running, as far as this node knows."""
         member = self._agent.member(name)
-        return member is not None and member.status in (Status.ALIVE, Status.LEAVING)
+        return member is not None and member.status in LIVING
 
     def rivals(self, likely: Iterable[str], *, besides: str = "") -> list[str]:
         """Return the members to ask before a post, since one of them may be posting already.

@@ -7,10 +7,13 @@ import codecs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
 SHOWN_MAX = 128
 """Characters of an untrusted name that the log shows."""
+
+NAMES_SHOWN = 5
+"""Names of a list that a message shows by default."""
 
 ANY_TEXT = "serfd.any_text"
 """An error handler for encoding UTF-8: `surrogateescape`, with U+FFFD for half a character."""
@@ -55,6 +58,12 @@ def shown(name: str) -> str:
 def cut(name: str, length: int = SHOWN_MAX) -> str:
     """Cut an untrusted name to `length` characters."""
     return name if len(name) <= length else name[: length - 1] + "…"
+
+
+def some_names(names: "Sequence[str]", most: int = NAMES_SHOWN) -> str:
+    """Return the first names of a list and how many follow, as in `n1, n2, n3 and 7 more`."""
+    more = f" and {len(names) - most} more" if len(names) > most else ""
+    return ", ".join(names[:most]) + more
 
 
 def escape_lines(text: str) -> str:

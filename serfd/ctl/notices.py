@@ -13,9 +13,8 @@ from itertools import pairwise
 from shlex import quote
 
 from serfd.base.address import is_port, split_address
-from serfd.base.text import nearest
+from serfd.base.text import nearest, some_names
 from serfd.ctl.output import address_text, member_name
-from serfd.ctl.service_output import some_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ names neither, of the whole node. `status` is what `serfctl status` prints as JS
 
 from __future__ import annotations
 
-from serfd.base.text import escape_line
+from serfd.base.text import escape_line, some_names
 from serfd.client.errors import Refused
 from serfd.ctl.output import member_name
 
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
 SERVICES_SHOWN = 10
 """Services, and instances in maintenance on this node, that get a row each."""
-NAMES_SHOWN = 5
-"""Members or instances that one row names for each health."""
 
 _HEALTHS = ("passing", "warning", "critical", "maint")
 
@@ -114,12 +112,6 @@ def health_rows(services: Mapping[str, Mapping[str, Any]]) -> list[tuple[str, st
     """Return a row for each service, the least healthy first."""
     ordered = sorted(services.items(), key=lambda pair: _healthy_share(pair[1]))
     return _rows_under_heading("Services:", [_service_text(*pair) for pair in ordered])
-
-
-def some_names(names: Sequence[str], shown: int = NAMES_SHOWN) -> str:
-    """Return the first names of a list, and how many follow."""
-    more = f" and {len(names) - shown} more" if len(names) > shown else ""
-    return ", ".join(names[:shown]) + more
 
 
 def _counts(service: Mapping[str, Any]) -> tuple[int, int]:

@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from serfd.agent.mailbox import Lost, Pending
 from serfd.base.metrics import Metrics
+from serfd.base.text import some_names
 from serfd.config.redaction import redacted
 from serfd.events import MemberEvent, MemberEventKind, Query, ServiceEvent, UserEvent
 
@@ -217,6 +218,5 @@ def _shortened(text: str) -> str:
 
 def names_text(names: Sequence[str]) -> str:
     """Return names as the log shows them: `('n1', 'n2', 'n3' and 7 more)`."""
-    first = ", ".join(map(repr, names[:_MEMBERS_NAMED]))
-    more = len(names) - _MEMBERS_NAMED
-    return f"({first} and {more} more)" if more > 0 else f"({first})"
+    quoted = [repr(name) for name in names]
+    return f"({some_names(quoted, _MEMBERS_NAMED)})"

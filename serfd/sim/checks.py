@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from serfd.base.errors import WireError
 from serfd.config.settings import Config, GossipConfig
-from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.events import LIVING, Member, MemberEvent, MemberEventKind, Status, UserEvent, is_alive
 from serfd.protocol.gossip.peer import socket_address
 from serfd.protocol.wire.envelope import Envelope
 from serfd.protocol.wire.packet import PacketCodec
@@ -123,7 +123,7 @@ def all_list_all(running: Sequence[Process]) -> bool:
     if any(process.node.member_count < len(names) for process in running):
         return False
     members = (process.node.member(name) for process in running for name in names)
-    return all(member is not None and member.status is Status.ALIVE for member in members)
+    return all(is_alive(member) for member in members)
 
 
 def accuracy(history: Iterable[Happening]) -> str | None:
@@ -142,7 +142,7 @@ def completeness(running: Sequence[Process], crashed: Iterable[Process]) -> str 
     for gone in crashed:
         for process in running:
             member = process.node.member(gone.name)
-            if member is not None and member.status in (Status.ALIVE, Status.LEAVING):
+            if member is not None and member.status in LIVING:
                 return (
                     f"{gone.key} crashed at {gone.ended_at:.3f} s, and for {process.key} it is "
                     f"still {member.status.text}"
@@ -221,7 +221,7 @@ def _first_contradiction(island: Sequence[Process], gone: Collection[str]) -> st
         for member in view.values():
             if member.name not in gone:
                 continue  # It runs, but in another group.
-            if member.status in (Status.ALIVE, Status.LEAVING):
+            if member.status in LIVING:
                 return f"for {process.key}, {member.name} is {member.status.text}, but it is gone"
             first_observer, status = first_verdicts.setdefault(
                 member.name, (process.key, member.status)

@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import KW_ONLY, dataclass
 from typing import Literal
 
-from serfd.hooks import Agent, Instance, Status, Timer
+from serfd.hooks import Agent, Instance, Timer
+from serfd.hooks._bundled import is_alive
 
 from ..timing import ASK_INTERVAL, RETURN_TIME
 
@@ -101,9 +102,9 @@ class Stability:
         if self.is_strict or fault == "critical":
             return True
         # A host that an autoscaler has removed says nothing about the new version.
-        member = self.agent.member(name)
-        is_alive = member is not None and member.status is Status.ALIVE
-        return is_alive and (name in self._had_instances or name in self._instance_counts)
+        if not is_alive(self.agent.member(name)):
+            return False
+        return name in self._had_instances or name in self._instance_counts
 
     def _text(self, name: str, fault: Fault) -> str:
         what = "turned critical" if fault == "critical" else "vanished"
@@ -117,7 +118,7 @@ class Stability:
         is_out = member is not None and member.tags.get("health") == "maint"
         if is_out or {instance.service.health for instance in instances} == {"maint"}:
             self._drained.add(name)
-        if member is None or member.status is not Status.ALIVE:
+        if not is_alive(member):
             return None if name in self._drained else "gone"
         if healthy := {instance.key for instance in instances if instance.is_healthy}:
             self._drained.discard(name)

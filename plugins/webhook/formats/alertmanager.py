@@ -9,12 +9,13 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from serfd.hooks import Agent, Member, Status, UserEvent, readable
+from serfd.hooks import Agent, Member, UserEvent, readable
+from serfd.hooks._bundled import is_alive, timestamp
 
 from ..alert import MEMBER, Alert
 from ..reports import PROBLEMS, SERVICE_CHANGED, Report
 from ..timing import BACKDATING, LIFETIME, PROBLEM_LIFETIME, TIMEOUT_MAX
-from .own import Format, encode, text_of, timestamp
+from .own import Format, encode, text_of
 from .sentences import failure_of, lines_of, names_of, plain, tags_of
 
 _LABEL_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -74,7 +75,7 @@ class Alerts(Format):
 
     def resolved(self, name: str, member: Member | None, time: float) -> dict[str, Any]:
         """Return the end of the alert about a member, which this node may no longer know."""
-        verb = "is back" if member is not None and member.status is Status.ALIVE else "is gone"
+        verb = "is back" if is_alive(member) else "is gone"
         return {
             "labels": self._labels_of(name),
             "annotations": self._annotations(name, member, verb),

@@ -2,10 +2,10 @@
 
 import json
 from base64 import b64encode
-from datetime import UTC, datetime
 from typing import Any
 
 from serfd.hooks import Instance, Member, UserEvent, readable
+from serfd.hooks._bundled import timestamp
 
 from ..alert import Alert, severity_of
 from ..reports import Report
@@ -109,12 +109,6 @@ def _instance(instance: Instance) -> dict[str, Any]:
 def encode(value: object) -> bytes:
     """Return JSON. Bytes that are not valid UTF-8 become U+FFFD."""
     return readable(json.dumps(value, ensure_ascii=False)).encode()
-
-
-def timestamp(time: float) -> str:
-    """Return seconds since 1970 in the form of RFC 3339."""
-    text = datetime.fromtimestamp(time, UTC).isoformat(timespec="milliseconds")
-    return text.replace("+00:00", "Z")
 
 
 def text_of(event: UserEvent) -> str | None:

@@ -16,6 +16,7 @@ from serfd.hooks import (
     UserEvent,
     is_printable,
 )
+from serfd.hooks._bundled import cut
 
 from ..alert import INSTANCE, MEMBER, PROBLEM, Alert, is_withdrawn
 from ..reports import Report
@@ -136,9 +137,7 @@ def tags_of(member: Member) -> str:
 
 def plain(value: str, length_max: int = VALUE_MAX) -> str:
     """Return `value` as one line of printable text, cut to `length_max` characters."""
-    if len(value) > length_max:
-        value = value[: length_max - 1] + "…"
-    spaced = value.replace("\t", " ").replace("\r\n", " ").replace("\n", " ")
+    spaced = cut(value, length_max).replace("\t", " ").replace("\r\n", " ").replace("\n", " ")
     return "".join(char if is_printable(char) else "\ufffd" for char in spaced)
 
 

@@ -1,7 +1,9 @@
 """`Slack`: messages for Slack's incoming webhooks, and for the chats that imitate them."""
 
+from serfd.hooks._bundled import timestamp
+
 from ..reports import Report
-from .own import Format, encode, timestamp
+from .own import Format, encode
 from .sentences import SHORT_TEXT_MAX, as_code, escaped, lines_of, plain, shortened, without_markup
 
 BLOCK_MAX = 3000

@@ -16,6 +16,7 @@ from serfd.agent.outages.outage import UNMET, Outage
 from serfd.agent.outages.presence import REMEMBERED_MAX, Census, Gap
 from serfd.base.problem_ids import due_to_any, problem_id
 from serfd.base.problems import NodeProblem, printable
+from serfd.base.text import some_names
 
 NAMED_MAX = 5
 """The most members that a shortage names; it counts the others."""
@@ -96,9 +97,8 @@ def shortage(
         cause += f", {withdrawn} of them in maintenance"
     down = Counter(outage.member for outage in broken)
     if names := sorted(name for name in losers if name not in down):
-        more = f" and {len(names) - NAMED_MAX} more" if names[NAMED_MAX:] else ""
         verb = "have lost instances" if names[1:] else "has lost an instance"
-        cause += f"; {', '.join(names[:NAMED_MAX])}{more} {verb}"
+        cause += f"; {some_names(names, NAMED_MAX)} {verb}"
     remedy = "repair or start an instance on any member, or lower expected_instances here"
     due_to = ""
     # Would the number be met if the broken instances worked? The instance of a member that has just

@@ -20,6 +20,7 @@ from serfd.agent.view.failing_services import add_count
 from serfd.agent.view.watches import Watch, Watches
 from serfd.config.instance_fields import declared_fields
 from serfd.events import SERVICES_TAG, Instance, Member, ServiceChange, ServiceEvent, Status
+from serfd.system.net.timer import Timer
 
 QUIET_TIME = 1.0
 """Seconds without a further failure before the instances of failed members are reported."""
@@ -59,7 +60,7 @@ class ServiceChanges:
         """The members that were there before this node, and whose services have yet to arrive."""
         self._unreported_failures: set[str] = set()
         self._first_failure = self._last_failure = -inf
-        self._timer: Any = None
+        self._timer = Timer(reactor, self._report_changes)
 
     def follow(
         self,
@@ -93,12 +94,12 @@ class ServiceChanges:
     @property
     def is_gathering(self) -> bool:
         """Whether the instances of failed members will be reported shortly."""
-        return self._timer is not None and self._timer.active()
+        return self._timer.is_set
 
     def _stop_without_listeners(self) -> None:
         if self._listeners or self._update_listeners:
             return
-        self._cancel_timer()
+        self._timer.cancel()
         if self._watch is not None:
             self._watch.stop()
         self._watch = None
@@ -110,7 +111,7 @@ class ServiceChanges:
 
     def _report_changes(self) -> None:
         """Compare the changed members' instances with the last report, and call the listeners."""
-        self._cancel_timer()
+        self._timer.cancel()
         if self._watch is None or not self._watches.trust():
             return
         changed = self._watch.changes()
@@ -169,7 +170,7 @@ class ServiceChanges:
             if is_quiet or now >= self._first_failure + GATHER_MAX:
                 due, self._unreported_failures = due | self._unreported_failures, set()
             else:
-                self._timer = self.clock.callLater(QUIET_TIME, self._report_changes)
+                self._timer.set(QUIET_TIME)
         return due
 
     def _record_instances(
@@ -208,10 +209,6 @@ class ServiceChanges:
             healthy=self._healthy_counts[service],
             total=self._total_counts[service],
         )
-
-    def _cancel_timer(self) -> None:
-        if self.is_gathering:
-            self._timer.cancel()
 
 
 def _is_change(old: Instance | None, new: Instance | None) -> bool:

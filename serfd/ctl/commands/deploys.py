@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import time
 
-from serfd.base.text import escape_line
+from serfd.base.text import escape_line, some_names
 from serfd.ctl.invocation import Misuse, connect, render, wants_json
 from serfd.ctl.output import columns, json_text
-from serfd.ctl.service_output import some_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

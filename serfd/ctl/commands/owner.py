@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import sys
 
-from serfd.base.text import escape_line
+from serfd.base.text import escape_line, some_names
 from serfd.client.commands import MOVE_TIMEOUT, move_resource, resources
 from serfd.client.errors import RpcError
 from serfd.client.protocol import UNSUPPORTED_COMMAND
 from serfd.ctl.invocation import CommandFailure, Misuse, connect, render, say, wants_json
 from serfd.ctl.output import columns, json_text, lines_text, local_time_text, utc_time_text
-from serfd.ctl.service_output import some_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

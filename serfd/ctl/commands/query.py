@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from serfd.base.text import escape_line
+from serfd.base.text import escape_line, some_names
 from serfd.client import commands
 from serfd.client.envelopes import envelope
 from serfd.client.errors import ConnectionClosed, RpcError, SerfError
@@ -25,7 +25,6 @@ from serfd.ctl.invocation import (
     with_notice,
 )
 from serfd.ctl.output import answer_text, json_text, member_name, payload_text
-from serfd.ctl.service_output import some_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from threading import Event, Thread
 from time import monotonic, strftime
 from typing import NamedTuple
 
-from serfd.base.text import escape_line
+from serfd.base.text import cut, escape_line
 from serfd.client.commands import CHANGES, resources
 from serfd.client.errors import ConnectionClosed
 from serfd.ctl.agent_output import report_of, status_of, status_rows
@@ -319,7 +319,7 @@ def page(
     rows = [(heading, *_HEADINGS)]
     for member in shown:
         ((name, address, status, tags),) = member_rows([member])
-        name = name if len(name) <= width // 3 else name[: width // 3 - 1] + "…"
+        name = cut(name, width // 3)
         rows.append((name, address, status, escape_line(health_of(member)), tags))
     lines += table(rows, coloured=coloured, width=width).splitlines()
     lines.append("CHANGES  (q quits, arrows and Page Down scroll the members)"[:width])

@@ -22,7 +22,7 @@ from msgspec import Struct
 
 from serfd.agent.asking import NoAnswer, Topic
 from serfd.base.problems import NodeProblem, ProblemSlot, printable
-from serfd.events import HEALTH_TAG, Status
+from serfd.events import HEALTH_TAG, is_alive
 from serfd.features.failover.election.owners import Owners
 from serfd.features.failover.leases.lease_problems import GRACE, PLUGINS_START
 from serfd.features.failover.resources.fitness import GivingUp
@@ -205,9 +205,8 @@ class OneCaller:
 
     def _unfinished(self) -> str:
         """Return what the testing kit should wait for during a takeover; otherwise empty."""
-        holder = self._agent.member(self.holder)
         now = self._agent.reactor.seconds()
-        is_held = holder is not None and holder.status is Status.ALIVE
+        is_held = is_alive(self._agent.member(self.holder))
         # Without a `first_candidate`, as without a quorum, no takeover can be expected.
         if is_held or not self._lease.first_candidate:
             self._unheld_since = inf

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.agent.view.watches import Watch
-from serfd.events import Instance, Member, Status, health_in
+from serfd.events import Instance, Member, Status, health_in, is_alive
 from serfd.features.toolkit.run_progress import service_names
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
@@ -54,7 +54,9 @@ class KeptList:
             staying = []
             has_dead = len(alive) < len(candidates)
         else:
-            staying = [member for member in self.members if self._is_alive(member.name)]
+            staying = [
+                member for member in self.members if is_alive(self._agent.member(member.name))
+            ]
             has_dead = len(staying) < len(self.members)
         if not has_dead:
             return None
@@ -75,10 +77,6 @@ class KeptList:
         if not self._selection(member):
             return False
         return not self._services or bool(self._instances(member))
-
-    def _is_alive(self, name: str) -> bool:
-        member = self._agent.member(name)
-        return member is not None and member.status is Status.ALIVE
 
     def _may_serve(self, member: Member) -> bool:
         if not self._services:

@@ -21,7 +21,6 @@ from serfd.plugin_host.delivery import set_aside
 from serfd.plugin_host.delivery.logbook import FAILED_MAX, Logbook
 from serfd.plugin_host.delivery.logbook_entries import Failure
 from serfd.plugin_host.durable.mailbox import DurableMailbox
-from serfd.system.storage.state_file import StateFile
 
 FOLDER = "deliveries.d"
 _OLDER_RELEASE = "an older release has run since, and has not noted what followed"
@@ -45,8 +44,7 @@ def adopt_old_failures(
 ) -> None:
     """Add them to the logbook. `folder` is the plugin's `state_dir`."""
     path = folder.parent / FOLDER / f"{folder.name}.json"
-    file = StateFile(path, _StoredFailures, agent.in_thread, agent.reactor)
-    file.problem.connect(agent.report_problem)
+    file = agent.state_file(path, _StoredFailures)
     stored = file.read(_StoredFailures)
     failures: list[Failure] = []
     if stored is not None:

@@ -12,11 +12,9 @@ from dataclasses import dataclass
 
 from serfd.agent.agent import Agent
 from serfd.agent.view import may_act
-from serfd.events import Member, MemberEvent, MemberEventKind, Status, Trust, UserEvent
+from serfd.events import LIVING, Member, MemberEvent, MemberEventKind, Status, Trust, UserEvent
 from serfd.plugin_host.once.change_history import ChangeHistory, Item
 from serfd.plugin_host.once.ledger import Poll
-
-_LIVING = (Status.ALIVE, Status.LEAVING)
 
 
 @dataclass(eq=False, repr=False)
@@ -47,18 +45,18 @@ class MemberView:
                 # Date a stored change back to when it happened, since questions give its age.
                 self._history.add(event.kind, member, now - age)
         for member in self._agent.members():
-            if member.status in _LIVING:
+            if member.status in LIVING:
                 self._history.found(member, now)
 
     def others(self) -> set[str]:
         """Return the names of the other living members."""
-        living = {member.name for member in self._agent.members() if member.status in _LIVING}
+        living = {member.name for member in self._agent.members() if member.status in LIVING}
         return living - {self._agent.name}
 
     def is_living(self, name: str) -> bool:
         """Return whether a member lives, as far as this node knows."""
         member = self._agent.member(name)
-        return member is not None and member.status in _LIVING
+        return member is not None and member.status in LIVING
 
     def not_left(self) -> list[str]:
         """Return the names of the other members that have not left, the latest change first."""

@@ -18,7 +18,6 @@ from serfd.plugin_host.once.change_history import Item
 from serfd.plugin_host.once.ledger import PAUSE, Ledger
 from serfd.plugin_host.once.messages import NUMBER_MAX
 from serfd.system.net.timer import Timer
-from serfd.system.storage.state_file import StateFile
 
 FOLDER = "once.d"
 """The folder in `state_dir` that has one such file per plugin. No plugin can have this name."""
@@ -58,8 +57,7 @@ class ReceiptsFile:
         intake = agent.event_intake
         self._stores_receipts = intake.outlasts_restart
         path = None if state_dir is None else state_dir / FOLDER / f"{plugin}.json"
-        self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)
-        self._file.problem.connect(agent.report_problem)
+        self._file = agent.state_file(path, self._stored)
         self._timer = Timer(agent.reactor, self._file.save_soon)
         stored = self._file.read(Stored) or Stored()
         self.has_ended_abruptly = not stored.is_complete

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from serfd.base.bounded import BoundedMap
 from serfd.base.text import is_printable
-from serfd.events import Member, Service, Status
+from serfd.events import LIVING, Member, Service, Status
 from serfd.protocol.context import Context
 from serfd.protocol.gossip.contact import Contact
 from serfd.protocol.serf.lamport import LEAP_MAX, LamportClock
@@ -290,7 +290,7 @@ class MissingMembers:
         alive = [
             Missing(self._last_seen(record), record.peer.meta, self._next_ltime_of(record), now)
             for record in (self.members if with_present else ())
-            if record.status in (Status.ALIVE, Status.LEAVING) and record.peer.name != self.own_name
+            if record.status in LIVING and record.peer.name != self.own_name
         ]
         # A member that is leaving is expected back only if it is unattended.
         alive = [
@@ -363,7 +363,7 @@ class MissingMembers:
         """Whether a row tells of an absence that has not ended, and beats what is known here."""
         record = self.members.get(name)
         leave = self._leaves.get(name)
-        is_present = record is not None and record.status in (Status.ALIVE, Status.LEAVING)
+        is_present = record is not None and record.status in LIVING
         # Absences up to this Lamport time are over: the member has left, or the timeout has passed.
         ended = max(leave.ltime if leave else 0, self._given_up_ltimes.get(name, 0))
         if is_present or name == self.own_name or row.ltime <= ended:

@@ -20,7 +20,7 @@ from serfd.agent.surveys import LongTopic, SharedSurvey
 from serfd.base.bounded import BoundedMap
 from serfd.base.errors import CommandError
 from serfd.client.commands import MOVE_TIMEOUT
-from serfd.events import Status
+from serfd.events import LIVING, Status
 from serfd.features.failover.operations.downtime import Downtime
 from serfd.features.failover.operations.drain_rules import needed_vote, obstacles
 from serfd.features.failover.operations.failures import Failures
@@ -309,8 +309,7 @@ class Resources:
         return ResourceList(resources, sorted(found.silent), sorted(older))
 
     def _living(self) -> list[str]:
-        present = (Status.ALIVE, Status.LEAVING)
-        return [member.name for member in self._agent.members() if member.status in present]
+        return [member.name for member in self._agent.members() if member.status in LIVING]
 
     async def _look(self, report: Report, members: Iterable[str]) -> Reports:
         """Return what some members report now about the resource of an earlier report."""

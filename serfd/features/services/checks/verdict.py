@@ -2,7 +2,7 @@
 
 from typing import Final, Literal, NamedTuple
 
-from serfd.base.text import is_printable
+from serfd.base.text import cut, is_printable
 from serfd.base.text_enums import NumberedTextEnum
 from serfd.config.outside_secrets import without_outside_secrets
 from serfd.events import HEALTHS
@@ -113,5 +113,4 @@ def one_line(text: str) -> str:
     text = without_outside_secrets(text)[: NOTE_MAX + 1]
     if not is_printable(text):
         text = "".join(c if is_printable(c) else " " for c in text)
-    text = text.strip()
-    return text if len(text) <= NOTE_MAX else text[: NOTE_MAX - 1] + "…"
+    return cut(text.strip(), NOTE_MAX)

@@ -16,7 +16,7 @@ from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
 from serfd.agent.surveys import LongTopic
 from serfd.base.errors import CommandError
 from serfd.base.text import cut
-from serfd.events import Status, UserEvent
+from serfd.events import LIVING, Status, UserEvent
 from serfd.features.status.long_question import LongQuestion
 from serfd.protocol.serf.choices import chosen_among
 from serfd.protocol.serf.user_events import event_digest
@@ -105,7 +105,7 @@ class EventSurvey:
         left = self._agent.outages.leave_ages()
         now = self._agent.wall_clock()
         for member in self._agent.members():
-            if member.status in (Status.ALIVE, Status.LEAVING):
+            if member.status in LIVING:
                 living.add(member.name)
                 left.pop(member.name, None)
             elif member.status is Status.FAILED:

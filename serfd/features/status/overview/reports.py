@@ -8,7 +8,7 @@ from msgspec import Struct
 from serfd.agent.asking import NoAnswer
 from serfd.agent.outages.outage import UNMET
 from serfd.base.problems import NodeProblem, printable, urgency, with_printable_text
-from serfd.events import Member, Status, health_in
+from serfd.events import LIVING, Member, health_in
 from serfd.features.services.definitions import NODE
 from serfd.features.services.registry import Registry
 from serfd.features.services.withdrawals import WHOLE_NODE
@@ -55,8 +55,7 @@ class MemberReport(Struct, frozen=True, omit_defaults=True):
 
 def askable(members: Sequence[Member], me: str) -> list[str]:
     """Return the names of the living members, and of this node even if it has left."""
-    living = (Status.ALIVE, Status.LEAVING)
-    return [member.name for member in members if member.status in living or member.name == me]
+    return [member.name for member in members if member.status in LIVING or member.name == me]
 
 
 def own_report(
