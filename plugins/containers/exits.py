@@ -8,7 +8,7 @@ another process, or of none.
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -18,13 +18,13 @@ WATCHED_MAX = 256
 noticed only by the engine's event."""
 
 
+@dataclass(eq=False, repr=False)
 class Exits:
     """Watches processes, and calls `exited` with a container's id when its process ends."""
 
-    def __init__(self, reactor: Any, exited: Callable[[str], None]) -> None:
-        self._reactor = reactor
-        self._exited = exited
-        self._processes: dict[tuple[str, int], _Process] = {}
+    _reactor: Any
+    _exited: Callable[[str], None]
+    _processes: dict[tuple[str, int], "_Process"] = field(default_factory=dict)
 
     def watch(self, pids: Mapping[str, int]) -> None:
         """Watch exactly these processes, given by the ids of their containers."""

@@ -9,6 +9,7 @@ announce their problems only if some webhook has `problems` in `events`.
 """
 
 from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
 
 from serfd.hooks import Agent, Member, NodeProblem, Status, readable
 from serfd.hooks._bundled import resource_subject
@@ -19,17 +20,17 @@ from ..timing import GRACE
 from .alert_rules import AlertRules, PendingAlert
 
 
+@dataclass(eq=False, repr=False)
 class UnheldResources:
     """Finds the resources that no member holds, such as a virtual IP, by asking all members.
 
     It remembers which members could hold each resource, because failed members do not answer.
     """
 
-    def __init__(self, agent: Agent, rules: AlertRules) -> None:
-        self._agent = agent
-        self._rules = rules
-        self._candidates: dict[tuple[str, str], set[str]] = {}
-        """By plugin and name, the members that could hold each resource at the last survey."""
+    _agent: Agent
+    _rules: AlertRules
+    _candidates: dict[tuple[str, str], set[str]] = field(default_factory=dict)
+    """By plugin and name, the members that could hold each resource at the last survey."""
 
     async def survey(self, told: Mapping[str, Alert]) -> list[PendingAlert]:
         """Ask the members, and return an alert for each resource that has no holder."""

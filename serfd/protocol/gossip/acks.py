@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, ValuesView
+from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from serfd.base.bounded import BoundedMap
@@ -62,20 +63,16 @@ class AwaitedAcks:
             pings.acked(pings[ack.seq], ack)
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class OpenPings(Generic[T]):
     """The pings of one purpose whose acks count, each with its subject: what it was sent for.
 
     An ack does not close a ping, because a ping that is repeated may be answered several times.
     """
 
-    __slots__ = ("_subjects", "_table", "acked")
-
-    def __init__(
-        self, table: AwaitedAcks, subjects: BoundedMap[int, T], acked: Callable[[T, Ack], None]
-    ) -> None:
-        self._table = table
-        self._subjects = subjects
-        self.acked = acked
+    _table: AwaitedAcks
+    _subjects: BoundedMap[int, T]
+    acked: Callable[[T, Ack], None]
 
     def __len__(self) -> int:
         return len(self._subjects)

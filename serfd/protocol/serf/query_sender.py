@@ -63,14 +63,14 @@ class Asker(Protocol):
         """The query has ended; no more answers will come."""
 
 
+@dataclass(eq=False, repr=False)
 class UserAsker:
     """Passes every answer, as an effect, to the command by which the node's owner has asked."""
 
     has_enough = False
 
-    def __init__(self, effects: list[Effect], command: Command[QueryDone]) -> None:
-        self._effects = effects
-        self.command = command
+    _effects: list[Effect]
+    command: Command[QueryDone]
 
     def answered(self, answer: QueryAnswer) -> None:
         self._effects.append(Answer(self.command, answer))

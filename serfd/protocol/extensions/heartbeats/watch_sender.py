@@ -1,17 +1,19 @@
 """`WatchSender`: sends the messages of `fail_after`, each in an extra field of a ping."""
 
+from dataclasses import dataclass
+
 from serfd.protocol.gossip.peer import Peer
 from serfd.protocol.gossip.sender import Sender
 from serfd.protocol.wire import watch_messages
 from serfd.protocol.wire.swim_messages import Ping, encode
 
 
+@dataclass(eq=False, repr=False)
 class WatchSender:
     """Sends this node's messages to its watchers, and to the members that it watches."""
 
-    def __init__(self, sender: Sender, own_name: str) -> None:
-        self._sender = sender
-        self._own_name = own_name
+    _sender: Sender
+    _own_name: str
 
     def send(self, message: watch_messages.WatchMessage, to: Peer, seq: int = 0) -> None:
         """Send a message to a member, in a packet of its own."""
