@@ -86,7 +86,7 @@ def _not_a_port(text: str, port: str, key: str) -> ValueError:
 
 def is_port(text: str) -> bool:
     """Whether this is a port number, 1 to 65535."""
-    return len(text) <= 5 and text.isascii() and text.isdigit() and 1 <= int(text) <= 65535
+    return len(text) <= 5 and _is_number(text) and 1 <= int(text) <= 65535
 
 
 def ports_in(text: str) -> list[int]:

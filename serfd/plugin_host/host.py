@@ -112,7 +112,7 @@ class PluginHost:
 
     def hide_absence(self) -> None:
         """Let other members' queries and questions wait until each attached plugin has started."""
-        for runner in self._runners.values():
+        for runner in self.runners():
             runner.hide_absence(self._agent)
 
     def start(self) -> Deferred[None]:
@@ -121,7 +121,7 @@ class PluginHost:
         Fires when all starts have ended; never fails. A plugin whose start fails or takes longer
         than `hook_timeout` is started again later, and its events wait for it.
         """
-        return self.reload([runner.plugin for runner in self._runners.values()])
+        return self.reload([runner.plugin for runner in self.runners()])
 
     def reload(self, loaded: Sequence[LoadedPlugin]) -> Deferred[None]:
         """Replace the running plugins with `loaded`.
@@ -140,7 +140,7 @@ class PluginHost:
 
         Fires when all hooks `leaving` have ended, within half of `hook_timeout`; never fails.
         """
-        if not any("leaving" in runner.plugin.hooks for runner in self._runners.values()):
+        if not any("leaving" in runner.plugin.hooks for runner in self.runners()):
             return succeed(None)
         return Deferred.fromCoroutine(self._prepare_leave())
 
@@ -162,11 +162,11 @@ class PluginHost:
 
     def kept(self) -> list[LoadedPlugin]:
         """Return the plugins that a reload may keep. Those that have failed are built again."""
-        return [runner.plugin for runner in self._runners.values() if not runner.has_failed]
+        return [runner.plugin for runner in self.runners() if not runner.has_failed]
 
     def failed(self) -> list[LoadedPlugin]:
         """Return the plugins that a reload keeps only if it cannot build them again."""
-        return [runner.plugin for runner in self._runners.values() if runner.has_failed]
+        return [runner.plugin for runner in self.runners() if runner.has_failed]
 
     def stats(self) -> list[PluginStats]:
         """Return each plugin's state and counters, in the order of the configuration.
@@ -182,12 +182,12 @@ class PluginHost:
 
     def lost_events(self) -> list[str]:
         """Return a note for each hook that has lost an event, and has not succeeded since."""
-        return [note for runner in self._runners.values() for note in runner.lost_events]
+        return [note for runner in self.runners() for note in runner.lost_events]
 
     def reminders(self) -> list[Reminder]:
         """Return the notes about failed events, and about those that wait behind a long call."""
         found: list[Reminder] = []
-        for runner in self._runners.values():
+        for runner in self.runners():
             book = runner.deliveries.logbook
             if (
                 book.failed
@@ -229,7 +229,7 @@ class PluginHost:
         for plugin, book in self._options.logbooks.items():
             if plugin not in self._runners and (left := outcome_left_in(book, plugin, digest)):
                 outcomes[plugin] = left
-        for runner in (*self._runners.values(), *self._replaced.values()):
+        for runner in (*self.runners(), *self._replaced.values()):
             outcome = outcome_in(runner, digest, name, self._agent.event_intake)
             if outcome is None:
                 continue
@@ -392,7 +392,7 @@ class PluginHost:
         return [] if self._stopped else self._not_started()
 
     def _not_started(self) -> list[PluginRunner]:
-        return [runner for runner in self._runners.values() if runner.state is PluginState.LOADED]
+        return [runner for runner in self.runners() if runner.state is PluginState.LOADED]
 
     def _new_runner(self, plugin: LoadedPlugin, old: PluginRunner | None) -> PluginRunner:
         """Return a runner for a plugin; if its journal cannot be opened, keep events in memory."""
@@ -434,7 +434,7 @@ class PluginHost:
         # During a reload, a plugin that has not started holds the mailbox of the one that it
         # replaces, which may still put an event back. So it is closed after the reload.
         unstarted = self._not_started()
-        started = [runner for runner in self._runners.values() if runner not in unstarted]
+        started = [runner for runner in self.runners() if runner not in unstarted]
         await self._drain_and_stop(started, self._hook_timeout)
         await self._reload_lock.run(lambda: None)  # waits for a reload that is under way
         await self._drain_and_stop(unstarted, max(0.0, deadline - self._clock.seconds()))

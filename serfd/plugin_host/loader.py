@@ -461,20 +461,21 @@ def _is_on(table: Mapping[str, Any], key: str, *, default: bool = False) -> bool
 
 def _tables(config: Config) -> dict[str, dict[str, Any]]:
     """Return each plugin's table. Serf's `event_handlers` are settings of the plugin `script`."""
+    tables = config.plugins
     if not config.event_handlers:
-        return config.plugins
-    own = config.plugins.get(SCRIPT_PLUGIN, {})
+        return tables
+    own = tables.get(SCRIPT_PLUGIN, {})
     more = own.get("handlers", [])
     if isinstance(more, OutsideText):
         more = [more]
     if not isinstance(more, list):
-        return config.plugins  # the check of its settings refuses it
+        return tables  # the check of its settings refuses it
     # `event_handlers` has plain strings. Swap each one from outside for the equal `OutsideText`
     # that the configuration keeps, so that errors do not quote it.
     texts = outside_texts(*structs.astuple(config))
     fetched: dict[str, str] = {text: text for text in texts if text.keys == ("event_handlers",)}
     handlers = [fetched.get(handler, handler) for handler in config.event_handlers]
     script = {**own, "handlers": [*handlers, *more]}
-    if SCRIPT_PLUGIN in config.plugins:
-        return {**config.plugins, SCRIPT_PLUGIN: script}
-    return {SCRIPT_PLUGIN: script, **config.plugins}
+    if SCRIPT_PLUGIN in tables:
+        return {**tables, SCRIPT_PLUGIN: script}
+    return {SCRIPT_PLUGIN: script, **tables}

@@ -580,13 +580,15 @@ class PluginMetrics:
         return self._metrics
 
 
+@dataclass(eq=False, repr=False)
 class PluginThreads:
     """Runs blocking functions of one plugin in threads; if too many are running, others wait."""
 
-    def __init__(self, agent: "Agent", plugin: str) -> None:
-        self._agent = agent
-        self._plugin = plugin
-        self._pool = pool_of(plugin)
+    _agent: "Agent"
+    _plugin: str
+
+    def __post_init__(self) -> None:
+        self._pool = pool_of(self._plugin)
         self._free_threads = DeferredSemaphore(THREADS_MAX)
         self.begun = 0
         """How many functions have started, which is also the number of the next one."""

@@ -6,16 +6,17 @@ The class lives in the plugin's process.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
-from logging import Logger
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.base.text import error_text
 from serfd.config.redaction import redacted
 from serfd.features.services.drain.drain_state import MaintenanceChange
+from serfd.plugin_host.api.core_agent import CorePluginAgent
 from serfd.protocol.wire.drain_messages import Apply, Outcome
 
 if TYPE_CHECKING:
@@ -25,34 +26,19 @@ RETRY = 1.0
 """Seconds until a function that has raised an exception is called again."""
 
 
-class _Agent(Protocol):
-    """What a reader uses of `PluginAgent`."""
-
-    plugin: str
-    logger: Logger
-    as_task: "Callable[[Any], Deferred[Any]]"
-
-    def sleep(self, seconds: float) -> "Deferred[None]": ...
-
-    def failed(self, why: str) -> None: ...
-
-
+@dataclass(eq=False, repr=False)
 class PluginReader:
     """A reader that a plugin has added with `add_reader`; `apply` is the plugin's function."""
 
-    def __init__(
-        self,
-        agent: _Agent,
-        readers: "Readers",
-        apply: Callable[[MaintenanceChange], Awaitable[object] | None],
-        service: str,
-    ) -> None:
-        """Attach to `readers`, until `stop`."""
-        self._agent = agent
-        self._readers = readers
-        self._apply = apply
+    _agent: CorePluginAgent
+    _readers: "Readers"
+    _apply: Callable[[MaintenanceChange], Awaitable[object] | None]
+    _service: str
+
+    def __post_init__(self) -> None:
+        """Attach to the readers, until `stop`."""
         self._running: dict[int, Deferred[None]] = {}
-        self._detach = readers.attach(agent.plugin, service, self._asked)
+        self._detach = self._readers.attach(self._agent.plugin, self._service, self._asked)
 
     def stop(self) -> None:
         """Detach, and cancel the calls that are running."""

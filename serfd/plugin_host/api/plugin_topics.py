@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
 from typing import Any, TypeAlias, TypeVar
@@ -31,6 +32,7 @@ def name_on_the_wire(plugin: str, topic: str) -> str:
     return f"{plugin} {topic}" if topic else plugin
 
 
+@dataclass(eq=False, repr=False)
 class PluginTopics:
     """Asks and answers for one plugin, from its start until it has stopped.
 
@@ -38,9 +40,10 @@ class PluginTopics:
     do not get `NoAnswer.ABSENT`, which says that nothing here answers the topic.
     """
 
-    def __init__(self, carrier: Carrier, plugin: str) -> None:
-        self._carrier = carrier
-        self._plugin = plugin
+    _carrier: Carrier
+    _plugin: str
+
+    def __post_init__(self) -> None:
         self.answers = Subscriptions()
         """They begin when the plugin runs, and end when it has stopped."""
         # A new `answer` replaces the earlier one for its topic.

@@ -151,8 +151,8 @@ class Bridge:
             del self._results_awaited_here[call_id]
             self._post([_CANCEL, call_id])
 
-        self._results_awaited_here[call_id] = Deferred(cancel)
-        return self._results_awaited_here[call_id]
+        result = self._results_awaited_here[call_id] = Deferred(cancel)
+        return result
 
     def _wait(self, kind: int, target: "Remote", name: str, *arguments: object) -> Any:
         assert self._exchange is not None

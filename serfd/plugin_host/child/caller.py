@@ -6,6 +6,7 @@ bring further events ahead.
 
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -36,25 +37,20 @@ that no event begins before the last one has ended."""
 log = logging.getLogger("serfd.hooks.child")
 
 
+@dataclass(eq=False, repr=False)
 class ChildCaller:
     """Passes calls to the child's `HookCaller`; `start` replaces a process that has ended."""
 
-    def __init__(
-        self,
-        plugin: LoadedPlugin,
-        runtime: Runtime,
-        tally: Tally,
-        busy_changed: Callable[[], None],
-        crashed: Callable[[], None],
-    ) -> None:
-        """`crashed` is called when the process has ended unexpectedly, before its calls fail."""
-        assert isinstance(plugin.child, Child)
-        self._plugin = plugin
-        self._child = plugin.child
-        self._runtime = runtime
-        self._tally = tally
-        self._busy_changed = busy_changed
-        self._crashed = crashed
+    _plugin: LoadedPlugin
+    _runtime: Runtime
+    _tally: Tally
+    _busy_changed: Callable[[], None]
+    _crashed: Callable[[], None]
+    """Is called when the process has ended unexpectedly, before its calls fail."""
+
+    def __post_init__(self) -> None:
+        assert isinstance(self._plugin.child, Child)
+        self._child = self._plugin.child
         self._under_way: dict[Deferred[HookResult], HookCall] = {}
         self._calls_sent = self._calls_begun = 0
         """The child begins calls in the order in which they were sent."""
@@ -68,10 +64,10 @@ class ChildCaller:
         # Set by the final `release`, and fired when the process has ended.
         self._exited: Deferred[None] | None = None
         # The child uses these four attributes through its proxy.
-        self.failed = tally.failed
-        self.judge_function = tally.judge_function
-        self.ask_plugin = plugin.agent.ask_plugin
-        self.script_link = plugin.agent._script_link
+        self.failed = self._tally.failed
+        self.judge_function = self._tally.judge_function
+        self.ask_plugin = self._plugin.agent.ask_plugin
+        self.script_link = self._plugin.agent._script_link
         self._child.ended = self._ended
         self._child.doing = self._doing
         self._attach()

@@ -9,6 +9,7 @@ import os
 import select
 import stat
 import time
+from dataclasses import dataclass
 from typing import Protocol
 
 READER_WAIT = 0.5
@@ -35,16 +36,18 @@ class _Daemon(Protocol):
     def may_wait_for_queue(self, descriptor: int, waited: float) -> bool: ...
 
 
+@dataclass(eq=False, repr=False)
 class ChildOutput:
     """Writes to one descriptor. It has no lock, so threads and signal handlers may all use it."""
 
     queue_wait = READER_WAIT
     """Seconds for which this process waits for a queue that is half full."""
 
-    def __init__(self, descriptor: int, daemon: _Daemon) -> None:
+    _descriptor: int
+    _daemon: _Daemon
+
+    def __post_init__(self) -> None:
         """Note where stdout and stderr lead, before the plugin can redirect them."""
-        self._descriptor = descriptor
-        self._daemon = daemon
         self._daemon_descriptors = {_identity(os.fstat(stream)): stream for stream in (2, 1)}
         """The daemon's descriptor for each file that this process shares with it."""
         self._is_behind = False

@@ -14,6 +14,7 @@ import socket
 import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from threading import get_ident
 from typing import Any, Protocol
 
@@ -163,15 +164,17 @@ class ChildProcess:
             self._reactor.callLater(1, self._reap)
 
 
+@dataclass(eq=False, repr=False)
 class _Channel:
     """A socket that works both before the reactor runs and in it."""
 
-    def __init__(self, reactor: Any, own: socket.socket, process: ChildProcess) -> None:
-        own.settimeout(0)
-        self._reactor = reactor
-        self._socket = own
-        self._process = process
-        self.fileno = own.fileno
+    _reactor: Any
+    _socket: socket.socket
+    _process: ChildProcess
+
+    def __post_init__(self) -> None:
+        self._socket.settimeout(0)
+        self.fileno = self._socket.fileno
         self.unsent = bytearray()
 
     def write(self, message: bytes) -> None:

@@ -119,9 +119,10 @@ class Replica:
         """The watches of this process."""
         if self._watches is None:
             self._watches = Watches(self, lambda: self.current().trust)
-            self._watches.rules = self.current().rules
-            self._reloads = self.current().reloads
-            if self.current().serves_when_all_fail:
+            update = self.current()
+            self._watches.rules = update.rules
+            self._reloads = update.reloads
+            if update.serves_when_all_fail:
                 self._watches.serves_when_all_fail = True
                 self._watches.update()
         return self._watches
@@ -131,10 +132,10 @@ class Replica:
         with self._lock:
             if self.is_stale:
                 self.is_stale = False
-                self._last = self._fetch(self._notify)
-                self._serf_agents.difference_update(self._last.members)
-                self._serf_agents.update(self._last.serf_agents)
-                for name, member in self._last.members.items():
+                self._last = update = self._fetch(self._notify)
+                self._serf_agents.difference_update(update.members)
+                self._serf_agents.update(update.serf_agents)
+                for name, member in update.members.items():
                     if member is None:
                         del self._members[name]
                     else:

@@ -178,15 +178,16 @@ class Child:
         The planned pauses between the looks are added up, and their sum is what counts, in place
         of the real time, so that a stall of the daemon itself does not count against the plugin.
         """
-        if not isinstance(self.process, ChildProcess):
+        process = self.process
+        if not isinstance(process, ChildProcess):
             return
         limit = self.options.memory_limit
         wait = min(self.block_max / 4, MEMORY_INTERVAL if limit else LOOK_INTERVAL)
         self._next_check.set(wait)
-        memory = self.process.memory() if limit else 0
-        if self.process.has_exited():
+        memory = process.memory() if limit else 0
+        if process.has_exited():
             # Clean up after a pause, in which its last messages are read.
-            self._node.reactor.callLater(STACK_TIME, self.process.end)
+            self._node.reactor.callLater(STACK_TIME, process.end)
         elif limit < memory:
             self.kill(f"used {memory / 1e6:.0f} MB, more than its memory_limit")
         elif self._ping_unanswered_for is None:

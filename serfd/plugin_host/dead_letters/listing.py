@@ -65,9 +65,7 @@ def notes_of(view: DeliveryView, *, is_brief: bool) -> Iterator[str]:
         yield _REPEATS_ITSELF
     if plugin.options.resync_members and any(view.deliveries.errors):
         yield "resync_members repeats the changes of members that have failed; see serfctl status"
-    more_failed = max(0, len(view.failed) - BRIEF_MAX)
-    more_queued = max(0, len(view.entries) - BRIEF_MAX)
-    more = more_failed + more_queued
+    more = sum(max(0, len(events) - BRIEF_MAX) for events in (view.failed, view.entries))
     if is_brief and more:
         yield f"{more} more events; run serfctl deliveries {plugin.name}"
     if book.failed and book.forgotten:

@@ -21,7 +21,7 @@ def reminders_of(view: DeliveryView) -> Iterator[Reminder]:
     advice = f"see serfctl deliveries {plugin.name}"
     # With the option `once`, an event that has failed here may yet succeed.
     passed_on = set(map(identity_of, view.shared))
-    failed = [entry.event for entry in view.failed if not entry.failure.is_silent]
+    failed = [event for event, failure in view.failed if not failure.is_silent]
     given_up = [event for event in failed if identity_of(event) not in passed_on]
     count = sum(is_worth_a_retry(event, view) for event in given_up)
     if count:

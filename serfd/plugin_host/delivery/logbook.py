@@ -254,11 +254,11 @@ class Logbook:
     def failed_user_events(self, *, before: UserEvent | None = None) -> Iterator[UserEvent]:
         """Yield the failed user events, the oldest first, but none from `before` on."""
         last_identity = None if before is None else identity_of(before)
-        for identity, failed in self.failed.items():
+        for identity, (event, _) in self.failed.items():
             if identity == last_identity:
                 return
-            if isinstance(failed.event, UserEvent):
-                yield failed.event
+            if isinstance(event, UserEvent):
+                yield event
 
     def outdate(self, events: Iterable[UserEvent], why: str) -> None:
         """Mark failed events as outdated, so that a retry needs `-force`.
@@ -321,12 +321,13 @@ class Logbook:
     def _forget_excess_failures(self) -> None:
         """Forget the oldest failed events until the limits hold. The newest one always stays."""
         # A filter such as grep fails all day, and must not push the real failures out.
-        silent = [identity for identity, failed in self.failed.items() if failed.failure.is_silent]
+        listed = self.failed
+        silent = [identity for identity, failed in listed.items() if failed.failure.is_silent]
         for identity in silent[:-ENDED_MAX]:
-            del self.failed[identity]
-        size = sum(len(failed.failure.event) for failed in self.failed.values())
-        while len(self.failed) > FAILED_MAX or (size > FAILED_SIZE_MAX and len(self.failed) > 1):
-            oldest = self.failed.pop(next(iter(self.failed)))
+            del listed[identity]
+        size = sum(len(failed.failure.event) for failed in listed.values())
+        while len(listed) > FAILED_MAX or (size > FAILED_SIZE_MAX and len(listed) > 1):
+            oldest = listed.pop(next(iter(listed)))
             size -= len(oldest.failure.event)
             self.forgotten += 1
 

@@ -40,6 +40,7 @@ class ScriptLink:
         self._deliveries = deliveries
         self._tally = parts.tally
         self._plugin = parts.plugin
+        self._has_once = parts.plugin.options.once
         self._book = parts.logbook
         self.forgo_retries = parts.policy.forgo_retries
         self.abandon = deliveries.abandon
@@ -106,7 +107,7 @@ class ScriptLink:
         delivery.unmark()  # a user's copy of the plugin counts as a hook so far
         if not has_scripts and not delivery.runs:
             return 0, {}
-        if self._plugin.options.once:  # the hook waits, because the gate needs its result
+        if self._has_once:  # the hook waits, because the gate needs its result
             deliveries.attempt = Attempt(delivery)
         else:
             deliveries.keep_open(delivery)
@@ -189,7 +190,7 @@ class ScriptLink:
             if token:
                 book.exits[token] = status
             # A reload has removed or replaced the plugin, so it may never report this failure.
-            is_alone = key and key not in self._deliveries.open and not self._plugin.options.once
+            is_alone = key and key not in self._deliveries.open and not self._has_once
             if is_alone and status and not book.failure_of(what):
                 error = f"script '{script}': {ended.status_text}"
                 book.give_up(what, 1, error)
@@ -218,7 +219,7 @@ class ScriptLink:
         """End an event; `state` is an `OutcomeState`'s value, and `detail` has no output."""
         outcome = OutcomeState(state)
         detail = redacted(detail)
-        if not self._plugin.options.once:
+        if not self._has_once:
             self._deliveries.finish(
                 key, outcome, detail, for_retry, is_silent=is_silent, is_lost=is_lost
             )
@@ -226,7 +227,7 @@ class ScriptLink:
             self._book.outcomes.note(delivery.pending, outcome, detail)
 
     def _delivery(self, key: int) -> Delivery | None:
-        if not self._plugin.options.once:
+        if not self._has_once:
             return self._deliveries.open.get(key)
         delivery = self._deliveries.under_way
         return delivery if delivery is not None and delivery.key == key else None

@@ -148,14 +148,15 @@ class JournalFile:
     def read(self) -> dict[int, Pending]:
         """Return the events; unreadable ones are logged and stay. Raises sqlite3.Error."""
         pending: dict[int, Pending] = {}
-        if self._database is None:
+        database = self._database
+        if database is None:
             return pending
         try:
-            rows = self._database.execute("SELECT key, body FROM letters ORDER BY key").fetchall()
-            services = _rows_of("services", self._database)
-            marks = _rows_of("marks", self._database)
-            fates = _rows_of("fates", self._database)
-            self.failures = _rows_of("failures", self._database)
+            rows = database.execute("SELECT key, body FROM letters ORDER BY key").fetchall()
+            services = _rows_of("services", database)
+            marks = _rows_of("marks", database)
+            fates = _rows_of("fates", database)
+            self.failures = _rows_of("failures", database)
         except sqlite3.Error:
             self.close()  # when it is opened again, new events are put behind those that are in it
             raise

@@ -175,14 +175,13 @@ def prepare(found: Found, table: Mapping[str, Any], options: PluginOptions) -> P
 
 def _warnings_of_installed(found: InstalledPlugin, definition: Definition) -> list[str]:
     outdated = found.why_outdated()
-    if outdated:  # the files are not those that were imported
-        return [*dead_hooks(definition, None, b""), outdated]
-    module = _sole_module(found)
+    # If it is outdated, the files are not those that were imported.
+    module = None if outdated else _sole_module(found)
     if module is not None:
         # There may be only bytecode, or an editable package may have changed since its import.
         with suppress(OSError, TypeError, ValueError, SyntaxError):
             return dead_hooks(definition, module, inspect.getsource(module).encode())
-    return dead_hooks(definition, None, b"")
+    return dead_hooks(definition, None, b"") + ([outdated] if outdated else [])
 
 
 def _sole_module(found: InstalledPlugin) -> ModuleType | None:

@@ -126,20 +126,21 @@ class Gate:
         self._receipts_file = ReceiptsFile(agent, plugin, state_dir, ledger)
         self._left_script = LeftScript(agent, logbook)
         topic = Topic(f"/once {plugin}", OnceQuestion, OnceAnswer)
-        self._poller = Poller(agent, topic, ledger, self.view, lambda: self._instance.is_stopping)
-        self._passed_on = PassedOn(self._poller, agent.reactor)
+        poller = Poller(agent, topic, ledger, self.view, lambda: self._instance.is_stopping)
+        self._poller = poller
+        self._passed_on = PassedOn(poller, agent.reactor)
         self.outcomes = SharedOutcomes(
             agent,
             logbook,
             ledger,
-            self._poller,
+            poller,
             followed=lambda: chain(self._passed_on, self._waiting()),
             skipped=lambda: self._instance.drop_skipped(),
             save_in_time=self._receipts_file.save_in_time,
         )
-        self.catch_up = CatchUp(agent, logbook, ledger, self._poller, self._caught_up)
+        self.catch_up = CatchUp(agent, logbook, ledger, poller, self._caught_up)
         self.catch_up.met(self.view.others())
-        self._absent = AbsentMembers(agent, self._poller, lambda event: self._instance.put(event))
+        self._absent = AbsentMembers(agent, poller, lambda event: self._instance.put(event))
         # After a power cut of all, nobody has seen the absent members fail. A gate that a later
         # reload creates does not look for them.
         if self._receipts_file.has_ended_abruptly and not has_started():
@@ -156,13 +157,12 @@ class Gate:
         self.awaited = ""
         """For people: whom the last attempt that returned `LATER` had to wait for."""
         self.long_wait = ProblemSlot(agent.report_problem)
+        intake = agent.event_intake
         self._unfollow = (
             asking.answer(agent, topic, self._answer),
-            agent.event_intake.follow_held(ledger.replacements.held),
-            agent.event_intake.follow_fetched(self._poller.from_state_exchange.append),
-            agent.event_intake.follow_from_failed(
-                lambda event: self._poller.note_from_failed(digest_of(event))
-            ),
+            intake.follow_held(ledger.replacements.held),
+            intake.follow_fetched(poller.from_state_exchange.append),
+            intake.follow_from_failed(lambda event: poller.note_from_failed(digest_of(event))),
         )
 
     def attach(self, instance: Instance) -> None:
@@ -393,23 +393,24 @@ class Gate:
         instance = self._instance
         now = self._now()
         ledger.peers.note_asking(asker, now)
+        items = question.items
         if question.purpose is Purpose.DONE:
-            for done in question.items:
+            for done in items:
                 waiting = ledger.items_in(filter(self.covers, instance.mailbox), now)
                 if event := ledger.told(asker, done, waiting, now):
                     instance.put_known(event)
-            if any(asked.last_call == SKIPPED for asked in question.items):
+            if any(asked.last_call == SKIPPED for asked in items):
                 self._receipts_file.save_soon()
                 instance.drop_skipped()
             # Only user events have an `ltime`, so an item without one may be about a member.
-            self.outcomes.review(of_members=any(asked.ltime is None for asked in question.items))
+            self.outcomes.review(of_members=any(asked.ltime is None for asked in items))
             # This node waits only for older events, and this call may have been the last of them.
             if ledger.is_early:
                 instance.hurry(is_due=True)
             return OnceAnswer([])
         # The asker's hook has failed for these items, unless it only ranks itself last.
         if 0 < question.failures < GOES_LAST:
-            for asked in question.items:
+            for asked in items:
                 self.standing.failed_elsewhere(asked.digest, as_bytes(asker)[:CALLER_MAX])
         ledger.history.awake_since = min(now, self._agent.outages.awake_since())
         own = Position(
@@ -418,15 +419,15 @@ class Gate:
             keeps_turn=instance.can_run and self.standing.keeps_turn(now),
             is_stopping=instance.is_stopping,
             held_from=self._agent.event_intake.held_from,
-            has_script=self._speaks_for_script([asked.digest for asked in question.items]),
+            has_script=self._speaks_for_script([asked.digest for asked in items]),
             for_others=self._agent.event_intake.for_others,
             members=self._agent.members,
         )
         answer = ledger.answer(asker, question, own, now)
         self.outcomes.add_superseded(question, answer)
-        for asked, entry in zip(question.items, answer.items, strict=True):
+        for asked, entry in zip(items, answer.items, strict=True):
             entry.refusal = self._refusals.get(asked.digest, Refusal.NONE)
-        events = (asked.digest for asked in question.items if asked.ltime is not None)
+        events = (asked.digest for asked in items if asked.ltime is not None)
         answer.is_from_failed = any(map(self._poller.is_from_failed, events))
         # The asker may now wait for the older events here, so this node should try them without a
         # pause. But if the asker has claimed them all itself, it has probably handled them, and

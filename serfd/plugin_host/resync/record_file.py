@@ -20,7 +20,7 @@ from twisted.internet.defer import Deferred, succeed
 from serfd.agent.agent import Agent
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.system.storage.atomic_file import write_atomically, write_synced
-from serfd.system.storage.full_disk import unwritten, write_failure
+from serfd.system.storage.full_disk import failure_of, unwritten
 from serfd.system.storage.state_file import RETRY, StateFile
 from serfd.system.storage.writer import Writer
 
@@ -212,7 +212,7 @@ class RecordFile:
             lines = [_Head(VERSION, self._checksum), *self._lines.values()]
         content = msgspec.json.Encoder().encode_lines(lines)
         write = _replace if count is None else _append
-        failure: str = await self._agent.in_thread(_tried, write, self._path, content)
+        failure: str = await self._agent.in_thread(failure_of, write, self._path, content)
         if not failure:
             self._line_count = (count or 0) + len(lines)
         return failure
@@ -230,14 +230,6 @@ class RecordFile:
 
 def _checksum(stored: Stored) -> int:
     return crc32(msgspec.json.encode(stored))
-
-
-def _tried(write: Callable[[Path, bytes], None], path: Path, content: bytes) -> str:
-    try:
-        write(path, content)
-    except OSError as error:
-        return write_failure(error.strerror or str(error), error)
-    return ""
 
 
 def _replace(path: Path, content: bytes) -> None:

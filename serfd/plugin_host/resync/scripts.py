@@ -6,40 +6,31 @@ is repeated until the second succeeds. Without this memory, each repeat would se
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 
+from msgspec import Struct
+
 from serfd.events import MemberEventKind
 from serfd.plugin_host.resync.call import Call
 from serfd.plugin_host.resync.record import Place, place_of
 
 
-class Scripts:
+class Scripts(Struct, eq=False):
     """Serves the plugin `script`, whose hooks only queue the work. Keys are those of `Resync`."""
 
-    def __init__(
-        self,
-        current: Callable[[], Call | None],
-        under_way: Mapping[Hashable, Call],
-        owed: Mapping[Place, MemberEventKind],
-        script_ended: Callable[[], None],
-    ) -> None:
-        """Take read-only views of the plugin's `Resync`.
-
-        Args:
-            current: returns the call whose hook is running, if its event is followed.
-            under_way: by key, the latest call, until it has ended.
-            owed: the places that the plugin has yet to take off its list, each with the kind of
-                event that has ended it; `UPDATE` if the member has moved to another address.
-            script_ended: called after each script's outcome has been noted.
-        """
-        self._current = current
-        self._under_way = under_way
-        self._owed = owed
-        self._script_ended = script_ended
-        self._succeeded: dict[Hashable, tuple[object, tuple[str, ...]]] = {}
-        """By key, the latest `Call.change_of` and the scripts that have succeeded for that."""
-        self.are_repeated = False
-        """Whether a script runs again after it has failed, or a stop has cut it off."""
-        self.are_used = False
-        """Whether the plugin has run a script. Scripts never see a member's former tags."""
+    _current: Callable[[], Call | None]
+    """Returns the call whose hook is running, if its event is followed."""
+    _under_way: Mapping[Hashable, Call]
+    """By key, the latest call, until it has ended."""
+    _owed: Mapping[Place, MemberEventKind]
+    """The places that the plugin has yet to take off its list, each with the kind of event that has
+    ended it; `UPDATE` if the member has moved to another address."""
+    _script_ended: Callable[[], None]
+    """Called after each script's outcome has been noted."""
+    _succeeded: dict[Hashable, tuple[object, tuple[str, ...]]] = {}
+    """By key, the latest `Call.change_of` and the scripts that have succeeded for that."""
+    are_repeated: bool = False
+    """Whether a script runs again after it has failed, or a stop has cut it off."""
+    are_used: bool = False
+    """Whether the plugin has run a script. Scripts never see a member's former tags."""
 
     # For the plugin's hooks.
 

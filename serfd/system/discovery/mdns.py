@@ -7,7 +7,8 @@ when `discover` is set, because Twisted's DNS costs memory.
 import errno
 import logging
 import socket
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import KW_ONLY, dataclass
 from random import Random
 from typing import Any, NamedTuple
 
@@ -48,52 +49,40 @@ class _Link(NamedTuple):
     """Empty if the system chooses it."""
 
 
+@dataclass(eq=False, repr=False)
 class Mdns:
     """Answers other nodes' questions, and asks its own."""
 
-    def __init__(
-        self,
-        reactor: Any,
-        service: Service,
-        *,
-        families: Iterable[socket.AddressFamily],
-        interface: str,
-        also_default: bool = False,
-        known: Callable[[], Collection[Address]],
-        found: Callable[[list[Address]], None],
-        rng: Random,
-    ) -> None:
-        """Open nothing yet: see `listen` and `poll`.
+    _reactor: Any
+    service: Service
+    """What this node announces."""
+    _: KW_ONLY
+    families: Sequence[socket.AddressFamily]
+    """IPv4, IPv6, or both."""
+    interface: str
+    """The name of the network interface; empty if the system chooses it."""
+    also_default: bool = False
+    """Whether to use the system's choice besides `interface`."""
+    known: Callable[[], Collection[Address]]
+    """Returns the addresses that are not to be reported."""
+    found: Callable[[list[Address]], None]
+    """Is called with new addresses, at most once for each from one question to the next."""
+    rng: Random
+    """Chooses the IDs of the questions."""
 
-        Args:
-            reactor: the reactor.
-            service: what this node announces.
-            families: IPv4, IPv6, or both.
-            interface: the name of the network interface; empty if the system chooses it.
-            also_default: whether to use the system's choice besides `interface`.
-            known: returns the addresses that are not to be reported.
-            found: is called with new addresses, at most once for each from one question to the
-                next.
-            rng: chooses the IDs of the questions.
-        """
-        self._reactor = reactor
-        self.service = service
-        self._families = tuple(families)
-        self._interface = interface
-        self._also_default = also_default
-        self._known_now = known
-        self._found = found
-        self._rng = rng
+    def __post_init__(self) -> None:
+        """Open nothing yet: see `listen` and `poll`."""
         self._listeners: dict[_Link, MulticastSocket] = {}
         self._askers: list[MulticastSocket] = []
         """The sockets of the latest question; answers arrive there."""
-        self._known: Collection[Address] = ()
+        self._excluded: Collection[Address] = ()
+        """What `known` returned at the latest question."""
         self._seen: set[Address] = set()
         """Addresses found since the latest question."""
         self._batch: list[Address] = []
         """The new addresses that have not been passed to `found` yet."""
-        self._next_poll = Timer(reactor, self.poll)
-        self._end_of_batch = Timer(reactor, self._report)
+        self._next_poll = Timer(self._reactor, self.poll)
+        self._end_of_batch = Timer(self._reactor, self._report)
         self._packets = Bucket(PACKETS_PER_SECOND_MAX, PACKETS_PER_SECOND_MAX)
         self._answers = Bucket(ANSWERS_PER_SECOND_MAX, ANSWERS_PER_SECOND_MAX)
         self._limited_log = LimitedLog(_log)
@@ -123,7 +112,7 @@ class Mdns:
     def poll(self) -> None:
         """Ask now, and again every minute."""
         self._next_poll.set(POLL_INTERVAL)
-        self._known = frozenset(self._known_now())
+        self._excluded = frozenset(self.known())
         self._seen.clear()
         self._close_askers()
         failures: list[str] = []
@@ -155,14 +144,14 @@ class Mdns:
 
     def _links(self) -> list[_Link]:
         """Return where to ask and answer now; routes and interfaces may change."""
-        links = [_Link(family, self._interface) for family in self._families]
-        if not (self._interface and self._also_default):
+        links = [_Link(family, self.interface) for family in self.families]
+        if not (self.interface and self.also_default):
             return links
         try:
-            index = socket.if_nametoindex(self._interface)
+            index = socket.if_nametoindex(self.interface)
         except OSError:
-            return [_Link(family, "") for family in self._families]
-        others = [family for family in self._families if system_chooses_another(family, index)]
+            return [_Link(family, "") for family in self.families]
+        others = [family for family in self.families if system_chooses_another(family, index)]
         return links + [_Link(family, "") for family in others]
 
     def _listen(self, link: _Link) -> None:
@@ -191,7 +180,7 @@ class Mdns:
         self._askers.append(MulticastSocket(self._reactor, asker, index, self._received))
         if index:
             asker.setsockopt(*outgoing_interface(family, index))
-        packet = question(self.service.cluster, self._rng.getrandbits(16))
+        packet = question(self.service.cluster, self.rng.getrandbits(16))
         asker.sendto(packet, (GROUPS[family], PORT))
 
     def _close_askers(self) -> None:
@@ -231,7 +220,7 @@ class Mdns:
 
     def _collect(self, addresses: list[Address]) -> None:
         for address in addresses:
-            if address in self._known or address in self._seen or len(self._seen) >= FOUND_MAX:
+            if address in self._excluded or address in self._seen or len(self._seen) >= FOUND_MAX:
                 continue
             self._seen.add(address)
             self._batch.append(address)
@@ -239,7 +228,7 @@ class Mdns:
 
     def _report(self) -> None:
         batch, self._batch = self._batch, []
-        self._found(batch)
+        self.found(batch)
 
     def _ignore(self, source: Any, why: str) -> None:
         self.ignored += 1

@@ -4,6 +4,7 @@ import errno
 import socket
 import struct
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
 from twisted.internet.interfaces import IReadDescriptor
@@ -28,25 +29,21 @@ Option = tuple[int, int, bytes]
 
 
 @implementer(IReadDescriptor)
+@dataclass(eq=False, repr=False)
 class MulticastSocket:
     """Reads datagrams. Twisted's own port loses the scope of link-local IPv6 addresses."""
 
-    def __init__(
-        self,
-        reactor: Any,
-        opened: socket.socket,
-        index: int,
-        received: Callable[["MulticastSocket", bytes, Any], None],
-    ) -> None:
-        """`received` is called with this object, the packet, and the sender's address."""
-        opened.settimeout(0)
-        self.socket = opened
-        self.index = index
-        """The index of the network interface; 0 if the system chooses it."""
+    _reactor: Any
+    socket: socket.socket
+    index: int
+    """The index of the network interface; 0 if the system chooses it."""
+    _received: Callable[["MulticastSocket", bytes, Any], None]
+    """Is called with this object, the packet, and the sender's address."""
+
+    def __post_init__(self) -> None:
+        self.socket.settimeout(0)
         self.is_closed = False
-        self._reactor = reactor
-        self._received = received
-        reactor.addReader(self)
+        self._reactor.addReader(self)
 
     def fileno(self) -> int:
         return self.socket.fileno()

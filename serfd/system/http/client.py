@@ -10,6 +10,8 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from msgspec import Struct
+
 from serfd.protocol.effects import Address
 from serfd.system.http.exchange import Exchange, Url, encode_request, merged, tls_context
 
@@ -81,14 +83,13 @@ class Connection(Protocol):
     def close(self) -> None: ...
 
 
-class HttpPost:
+class HttpPost(Struct, eq=False):
     """One request, to be run in a thread."""
 
-    def __init__(self, connection: Connection, path: str, headers: dict[str, str]) -> None:
-        self._connection = connection
-        self._path = path
-        self._headers = headers
-        self._has_connected = False
+    _connection: Connection
+    _path: str
+    _headers: dict[str, str]
+    _has_connected: bool = False
 
     def run(self, body: bytes, headers: Mapping[str, str] = {}) -> HttpReply:
         """Make the request and block until the answer; an error is a reply without a status."""

@@ -78,11 +78,11 @@ class ResponseReader:
             is_interim = 100 <= self._status < 200 and self._status != 101
             if not is_interim:
                 break
-        body = b""
-        self.head = Response(self._status, reason, headers, body)
+        self.head = Response(self._status, reason, headers, b"")
         if self._body_max and self._status not in (101, 204, 304):
             body = yield from self._body(headers)
-        return Response(self._status, reason, headers, body)
+            return self.head._replace(body=body)
+        return self.head
 
     def _status_line(self) -> _Reading[str]:
         """Note the status, and return its reason."""

@@ -403,11 +403,11 @@ class HttpConnection(Protocol):
         )
 
     def _failed(self, head: Head, failure: Failure) -> None:
-        if self._phase is Phase.ANSWERING:
+        is_answering = self._phase is Phase.ANSWERING
+        if is_answering or not failure.check(CancelledError):
             self._server.log_failure(head.target, failure)
+        if is_answering:
             self._send(problem(500, "this is a bug: see serfd's log"), head)
-        elif not failure.check(CancelledError):
-            self._server.log_failure(head.target, failure)
 
     def _send(self, answer: HttpAnswer, head: Head | None) -> None:
         """Send the answer; without a `head`, the request was invalid, and the connection ends."""

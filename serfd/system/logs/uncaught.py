@@ -3,6 +3,8 @@
 import logging
 import threading
 
+from msgspec import Struct
+
 
 def log_uncaught_with(logger: logging.Logger) -> None:
     """Use this logger from now on, unless other code has set a `threading.excepthook`."""
@@ -11,9 +13,8 @@ def log_uncaught_with(logger: logging.Logger) -> None:
         threading.excepthook = _ExceptHook(logger)
 
 
-class _ExceptHook:
-    def __init__(self, logger: logging.Logger) -> None:
-        self._logger = logger
+class _ExceptHook(Struct, eq=False):
+    _logger: logging.Logger
 
     def __call__(self, ended: threading.ExceptHookArgs) -> None:
         if not issubclass(ended.exc_type, SystemExit):

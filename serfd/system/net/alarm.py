@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Protocol
 
+from msgspec import Struct
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
@@ -41,16 +42,15 @@ def repeat(clock: Any, interval: float, function: Callable[[], object]) -> "Defe
     return Deferred.fromCoroutine(loop())
 
 
-class Alarm:
+class Alarm(Struct, eq=False):
     """One timer, which is set again and again."""
 
-    def __init__(self, clock: Clock, ring: Callable[[], None]) -> None:
-        """`ring` is called when the alarm is due."""
-        self._clock = clock
-        self._ring = ring
-        self._due = 0.0
-        self._call: IDelayedCall | None = None
-        self._is_deferred_after_stall = False
+    _clock: Clock
+    _ring: Callable[[], None]
+    """Is called when the alarm is due."""
+    _due: float = 0.0
+    _call: IDelayedCall | None = None
+    _is_deferred_after_stall: bool = False
 
     def set(self, due: float) -> None:
         """Ring at this time, and no longer at the time set before."""

@@ -7,6 +7,7 @@ what the messages mean.
 import logging
 from collections import deque
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from enum import Enum, auto
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar
@@ -81,40 +82,29 @@ _CARRYING_OUT = _State.CARRYING_OUT
 _STOPPED = _State.STOPPED
 
 
+@dataclass(eq=False, repr=False)
 class Driver:
     """Connects one `Node` to Twisted."""
 
-    def __init__(
-        self,
-        node: Node,
-        reactor: Reactor,
-        *,
-        save_keyring: KeyringSaver = lambda keys: succeed(None),
-        stop: Callable[[str], None] = lambda reason: None,
-        snapshot: SnapshotFile | None = None,
-        packet_size_max: int | None = None,
-        strict: bool = False,
-    ) -> None:
-        """Create a driver that does nothing until `start`.
+    _node: Node
+    """The protocol's state and behaviour."""
+    _reactor: Reactor
+    _: KW_ONLY
+    save_keyring: KeyringSaver = lambda keys: succeed(None)
+    """Replaces the keyring file; fires with the error, or with None."""
+    stop_process: Callable[[str], None] = lambda reason: None
+    """Stops the process; its argument is the reason."""
+    snapshot: SnapshotFile | None = None
+    """The snapshot file, if there is one."""
+    packet_size_max: int | None = None
+    """Limits the packets of the connections that the node opens; see
+    `serfd.system.net.sockets.limit_segments`."""
+    strict: bool = False
+    """Raise internal errors after logging them; for tests."""
 
-        Args:
-            node: the protocol's state and behaviour.
-            reactor: Twisted's.
-            save_keyring: replaces the keyring file; fires with the error, or with None.
-            stop: stops the process; its argument is the reason.
-            snapshot: the snapshot file, if there is one.
-            packet_size_max: limits the packets of the connections that the node opens; see
-                `serfd.system.net.sockets.limit_segments`.
-            strict: raise internal errors after logging them; for tests.
-        """
-        self._save_keyring = save_keyring
-        self._stop_process = stop
-        self._snapshot = snapshot
-        self._node = node
-        self._local = node.layer.memberlist.local
-        self._reactor = reactor
-        self._packet_size_max = packet_size_max
-        self._strict = strict
+    def __post_init__(self) -> None:
+        """Do nothing yet: see `start`."""
+        self._local = self._node.layer.memberlist.local
         self._state = _State.NEW
         self._stopped_because = ""
         self._udp: IUDPTransport
@@ -129,7 +119,7 @@ class Driver:
         self._finishes_after_saves: deque[list[Finish[Any]]] = deque()
         """For each save of the keyring under way, the commands that end when it does. A join can
         change the primary key, and a restart right after it must find that key."""
-        self._alarm = Alarm(reactor, partial(self._feed, self._time_passed))
+        self._alarm = Alarm(self._reactor, partial(self._feed, self._time_passed))
         self._feed_watchdog: Callable[[], None] = lambda: None
         self._watchdog_interval = 0.0
         self._watchdog_due: float | None = None
@@ -190,7 +180,7 @@ class Driver:
         for abort_timer in self._abort_timers.values():
             abort_timer.cancel()
         self._abort_timers.clear()
-        closed = succeed(None) if self._snapshot is None else self._snapshot.close()
+        closed = succeed(None) if self.snapshot is None else self.snapshot.close()
         while self._waiting:
             deferred = self._waiting.pop(next(iter(self._waiting)))
             deferred.errback(NodeStopped(reason))
@@ -264,7 +254,7 @@ class Driver:
             self._node.packet_received(self._read_clocks(), data, source)
         except Exception:
             self._input_dropped("packet_received")
-            if self._strict:
+            if self.strict:
                 raise
         self._carry_out()
 
@@ -314,7 +304,7 @@ class Driver:
             # so the method's own name is used, or one component's errors would hide another's.
             failed: Any = args[0] if method_of_node == self._node.call else method_of_node
             self._input_dropped(getattr(failed, "func", failed).__name__)
-            if self._strict:
+            if self.strict:
                 raise
             return None
 
@@ -359,7 +349,7 @@ class Driver:
                 except Exception:
                     kind = type(effect).__name__
                     self._internal_error("An effect failed by an internal error", kind)
-                    if self._strict:
+                    if self.strict:
                         raise
                     self._report_failed_effect(effect)
         finally:
@@ -405,13 +395,13 @@ class Driver:
                 if answered is not None:
                     answered(answer)
             case SaveKeyring(keys):
-                saved = self._save_keyring(keys)
+                saved = self.save_keyring(keys)
                 self._finishes_after_saves.append([])
                 _ = saved.addCallback(self._keyring_saved)
             case WriteSnapshot(lines, sync, replace):
                 self._write_snapshot(lines, sync=sync, replace=replace)
             case Stop(reason):
-                self._stop_process(reason)
+                self.stop_process(reason)
             case Connect(stream, to):
                 self._connect(stream, to)
             case Write(stream, data):
@@ -453,11 +443,11 @@ class Driver:
             self._finish(command, result)
 
     def _write_snapshot(self, lines: tuple[str, ...], *, sync: bool, replace: bool) -> None:
-        assert self._snapshot is not None
-        (self._snapshot.replace if replace else self._snapshot.append)(lines)
+        assert self.snapshot is not None
+        (self.snapshot.replace if replace else self.snapshot.append)(lines)
         if sync:
             self._state = _State.SYNCING
-            _ = self._snapshot.flush(sync=True).addCallback(self._synced)
+            _ = self.snapshot.flush(sync=True).addCallback(self._synced)
 
     def _synced(self, failure: str) -> None:
         if self._state is _State.SYNCING:
@@ -468,7 +458,7 @@ class Driver:
         link = StreamProtocol(self, stream)
         self._links[stream] = link
         failed = partial(self.stream_closed, stream)
-        factory = ConnectFactory(link, to, failed, self._packet_size_max)
+        factory = ConnectFactory(link, to, failed, self.packet_size_max)
         try:
             self._connectors[stream] = self._reactor.connectTCP(
                 to.host, to.port, factory, timeout=CONNECT_TIMEOUT

@@ -8,6 +8,7 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
@@ -167,17 +168,20 @@ class PortOpener:
         return Bound(bind_ip(key, host, port, kind))
 
 
+@dataclass(eq=False, repr=False)
 class _Port:
     """An open port."""
 
-    def __init__(self, unused: dict[Place, Bound], place: Place, bound: Bound, served: Any) -> None:
-        """`unused` gets the socket if the port keeps it; `served` is Twisted's port."""
-        self.address = bound.address
-        self._kept_sockets = unused
-        self._place = place
-        self._bound = bound
-        self._is_ipv6 = bound.socket.family == socket.AF_INET6
-        self._served = served
+    _kept_sockets: dict[Place, Bound]
+    """Gets the socket if the port keeps it."""
+    _place: Place
+    _bound: Bound
+    _served: Any
+    """Twisted's port."""
+
+    def __post_init__(self) -> None:
+        self.address = self._bound.address
+        self._is_ipv6 = self._bound.socket.family == socket.AF_INET6
 
     def send(self, data: bytes, to: Address) -> None:
         host = map_host(to.host) if self._is_ipv6 else to.host

@@ -11,6 +11,7 @@ from contextlib import suppress
 from threading import Thread
 from typing import Any, NamedTuple, TypeAlias
 
+from msgspec import Struct
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred, DeferredSemaphore, execute
@@ -114,10 +115,9 @@ class SystemResolver:
 
 
 @implementer(IHostResolution)
-class _Resolution:
-    def __init__(self, name: str, answer: Deferred[_Addresses]) -> None:
-        self.name = name
-        self._answer = answer
+class _Resolution(Struct, eq=False):
+    name: str
+    _answer: Deferred[_Addresses]
 
     def cancel(self) -> None:
         """Complete the resolution now, without addresses."""

@@ -9,6 +9,8 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+from msgspec import Struct
+
 from serfd.base.errors import ConfigError
 
 USER = "serfd"
@@ -22,12 +24,11 @@ _FIRST_POLKIT_WITH_RULES = 106
 _UNIT_DIRS = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system")
 
 
-class Machine:
+class Machine(Struct, eq=False):
     """This machine. With `root`, its files are those below that directory."""
 
-    def __init__(self, root: str = "", user: str = USER) -> None:
-        self._root = root
-        self.user = user
+    _root: str = ""
+    user: str = USER
 
     def at(self, path: str) -> str:
         """Return where this process finds an absolute path of the machine."""

@@ -6,7 +6,7 @@ disk, and makes it their cause (`due_to`).
 """
 
 import errno
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -36,6 +36,15 @@ def due_to_disk(error: BaseException | None) -> str:
 def write_failure(text: str, error: BaseException) -> str:
     """Return `text`, the reason for a failed write, marked for `unwritten` if the disk is full."""
     return _NoSpace(text) if due_to_disk(error) else text
+
+
+def failure_of(write: Callable[..., None], *args: object) -> str:
+    """Call `write`, and return why the disk has refused, or an empty string."""
+    try:
+        write(*args)
+    except OSError as error:
+        return write_failure(error.strerror or str(error), error)
+    return ""
 
 
 def unwritten(cause: str, failure: str) -> NodeProblem:

@@ -21,7 +21,7 @@ from serfd.protocol.formats import Unknowns, unknown_in_file
 from serfd.protocol.serf.keys import KEYS_MAX
 from serfd.protocol.wire.sealing import key_digest
 from serfd.system.storage.atomic_file import write_atomically
-from serfd.system.storage.full_disk import unwritten, write_failure
+from serfd.system.storage.full_disk import failure_of, unwritten
 from serfd.system.storage.writer import RETRY_AFTER, InThread, Writer
 
 ROTATED_KEYS = "rotated-keys.json"
@@ -90,11 +90,8 @@ class KeyringFile:
 
     async def _write_latest(self) -> str:
         keys = [base64.b64encode(key).decode() for key in self._latest]
-        try:
-            await self._in_thread(self._write, keys)
-        except OSError as error:
-            return write_failure(error.strerror or str(error), error)
-        return ""
+        failure: str = await self._in_thread(failure_of, self._write, keys)
+        return failure
 
     def _report(self, failure: str) -> None:
         was_failing = self.problem.current is not None

@@ -19,7 +19,7 @@ from serfd.base.errors import NotStored
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.protocol.formats import Unknowns, unknown_in_file
 from serfd.system.storage.atomic_file import write_atomically
-from serfd.system.storage.full_disk import unwritten, write_failure
+from serfd.system.storage.full_disk import failure_of, unwritten
 from serfd.system.storage.open_files import LOOK_INTERVAL
 from serfd.system.storage.writer import Writer
 
@@ -215,7 +215,7 @@ class StateFile:
             document = self._unknown_top_level.restored(msgspec.json.decode(content))
             self._unknown.restored(document["state"] if self._encode is _versioned else document)
             content = msgspec.json.encode(document)
-        return self._in_thread(_write, self._path, content)
+        return self._in_thread(failure_of, _write, self._path, content)
 
     def _with_path(self, failure: str) -> str:
         return failure and f"cannot write {self._path}: {failure}"
@@ -244,13 +244,9 @@ def _raise_unless_stored(error: str) -> None:
         raise NotStored(f"the change holds, but a restart would undo it: {error}")
 
 
-def _write(path: Path, content: bytes) -> str:
+def _write(path: Path, content: bytes) -> None:
     try:
-        try:
-            write_atomically(path, content)
-        except FileNotFoundError:
-            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            write_atomically(path, content)
-    except OSError as error:
-        return write_failure(error.strerror or str(error), error)
-    return ""
+        write_atomically(path, content)
+    except FileNotFoundError:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_atomically(path, content)

@@ -7,6 +7,7 @@ and no more memory than the owner's content.
 
 import logging
 from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
 from threading import Lock
 from typing import Any, TypeAlias
 
@@ -28,40 +29,34 @@ HANDED_OVER = object()
 _log = logging.getLogger("serfd.agent")
 
 
+@dataclass(eq=False, repr=False)
 class Writer:
     """Schedules the writes of one file, retries failed ones, and tells callers the outcome."""
 
-    def __init__(
-        self,
-        write: Callable[[], Awaitable[str]],
-        report: Callable[[str], None],
-        clock: Any,
-        *,
-        retry: float,
-    ) -> None:
-        """Set up the writer; nothing is written until a method asks for it.
+    _write: Callable[[], Awaitable[str]]
+    """Has a thread write all changes so far. It is not called until a method asks for that."""
+    _report: Callable[[str], None]
+    """Gets the failure that `_write` returns, or that of a write that hangs."""
+    _clock: Any
+    _: KW_ONLY
+    retry: float
+    """The seconds after which a failed write is repeated."""
 
-        `write` has a thread write all changes so far. `report` gets the failure that it returns, or
-        that of a write that hangs. A failed write is repeated after `retry` seconds.
-        """
-        self._write = write
-        self._report = report
-        self._clock = clock
-        self._retry_after = retry
-        self._retry: Any = None
+    def __post_init__(self) -> None:
+        self._retry_call: Any = None
         self.is_stopped = False
         """Whether `stop` or `finish` has been called."""
         self._needs_write = False
         self._awaiting_next_write: list[Deferred[str]] = []
         self._awaiting_this_write: list[Deferred[str]] = []
-        self._deadline = DiskDeadline(clock, self._report_hanging)
+        self._deadline = DiskDeadline(self._clock, self._report_hanging)
         self._is_writing = False
         self.failure = ""
         """Why the last write failed, or a message that the current one hangs; otherwise empty."""
 
     def write_soon(self) -> None:
         """Write the file now, unless a write has failed and its retry is already scheduled."""
-        if self._retry is None:
+        if self._retry_call is None:
             self.write_now()
 
     def write_now(self) -> None:
@@ -100,7 +95,7 @@ class Writer:
         self.failure = failure
         self._report(failure)
         if failure and not (self._needs_write or self.is_stopped):
-            self._retry = self._clock.callLater(self._retry_after, self.write_now)
+            self._retry_call = self._clock.callLater(self.retry, self.write_now)
 
     def stop(self) -> None:
         """Stop retrying failed writes of the file."""
@@ -116,7 +111,7 @@ class Writer:
         return self.written() if self._is_writing or self.failure else succeed("")
 
     def _cancel_retry(self) -> None:
-        retry, self._retry = self._retry, None
+        retry, self._retry_call = self._retry_call, None
         if retry is not None and retry.active():
             retry.cancel()
 

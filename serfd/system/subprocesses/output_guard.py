@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from typing import TypeAlias
 
+from msgspec import Struct
 from twisted.internet.error import ProcessExitedAlready
 from twisted.internet.process import Process
 
@@ -26,14 +27,12 @@ StartShell: TypeAlias = Callable[[Sequence[str], Mapping[str, str], Mapping[int,
 log = logging.getLogger("serfd.subprocesses.process")
 
 
-class OutputGuard:
+class OutputGuard(Struct, eq=False):
     """A process that stands by to read the stdout and stderr of one program."""
 
-    def __init__(self, start_shell: StartShell) -> None:
-        """Start nothing until `stand_by`."""
-        self._start_shell = start_shell
-        self._standing_by: tuple[Process, int] | None = None
-        """The process, and serfd's end of its lifeline."""
+    _start_shell: StartShell
+    _standing_by: tuple[Process, int] | None = None
+    """The process, and serfd's end of its lifeline."""
 
     def stand_by(self, outputs: Sequence[int]) -> None:
         """Start the process for these one or two pipes, unless it waits already. Logs a failure."""

@@ -7,6 +7,7 @@ import re
 import signal
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias
@@ -292,29 +293,25 @@ class _Result(Deferred[ProcessResult]):
     """0 until the program has started."""
 
 
+@dataclass(eq=False, repr=False)
 class _Run(ProcessProtocol):
     """One program from its start to its result."""
 
-    transport: Any  # a `Process`; no interface has its `pid` and `pipes`
+    transport: Any = field(init=False)  # a `Process`; no interface has its `pid` and `pipes`
 
-    def __init__(
-        self,
-        reactor: Any,
-        *,
-        stdin: bytes,
-        timeout: Seconds | None,
-        output_max: int,
-    ) -> None:
+    _reactor: Any
+    _: KW_ONLY
+    stdin: bytes
+    timeout: Seconds | None
+    output_max: int
+
+    def __post_init__(self) -> None:
         self.result = _Result(lambda _: self._end())
         self.diagnosis = b""
         """What is added to stderr if the program ends with an error status."""
-        self._reactor = reactor
-        self._stdin = stdin
-        self._timeout = timeout
-        self._output_max = output_max
         self._output = {fd: bytearray() for fd in _OUTPUTS}
-        self._guard = OutputGuard(partial(_start_shell, reactor))
-        self._began: float = reactor.seconds()
+        self._guard = OutputGuard(partial(_start_shell, self._reactor))
+        self._began: float = self._reactor.seconds()
         self._timers: list[IDelayedCall] = []
         self._status: int | None = None
         self._state = _State.NEW
@@ -325,10 +322,10 @@ class _Run(ProcessProtocol):
     @property
     def time_left(self) -> float | None:
         """Seconds until the timeout, if there is one."""
-        if self._timeout is None:
+        if self.timeout is None:
             return None
         now: float = self._reactor.seconds()
-        return max(0.0, self._began + self._timeout - now)
+        return max(0.0, self._began + self.timeout - now)
 
     def start_after(self, lookup: Deferred[Any], path: str, start: Callable[[Any], None]) -> None:
         """Call `start` with the result of the lookup of `path`, unless the run has ended first."""
@@ -337,8 +334,8 @@ class _Run(ProcessProtocol):
             raise OSError(errno.EIO, f"the disk has not answered within {seconds:g} s", path)
 
         self._lookup = lookup
-        if self._timeout is not None and not lookup.called:
-            _ = lookup.addTimeout(self._timeout, self._reactor, give_up)
+        if self.timeout is not None and not lookup.called:
+            _ = lookup.addTimeout(self.timeout, self._reactor, give_up)
         _ = lookup.addCallback(start).addErrback(self.result.errback)
 
     def connectionMade(self) -> None:
@@ -346,7 +343,7 @@ class _Run(ProcessProtocol):
         self._state = _State.RUNNING
         self._group: int = self.transport.pid
         if _INPUT in self.transport.pipes:  # the input is too long for a `filled_pipe`
-            self.transport.writeToChild(_INPUT, self._stdin)
+            self.transport.writeToChild(_INPUT, self.stdin)
             self.transport.closeChildFD(_INPUT)  # takes effect when everything is written
         self._shutdown_trigger = self._reactor.addSystemEventTrigger(
             "before", "shutdown", self._reactor_stops
@@ -367,8 +364,8 @@ class _Run(ProcessProtocol):
         kept = self._output[childFD]
         kept += data
         # Cut only now and then, so that a flood of output is not copied at every read.
-        if len(kept) > 2 * self._output_max:
-            del kept[: -self._output_max]
+        if len(kept) > 2 * self.output_max:
+            del kept[: -self.output_max]
 
     def processExited(self, reason: Failure) -> None:
         """Wait for the rest of the output: the program has ended, but its children may run on."""
@@ -473,7 +470,7 @@ class _Run(ProcessProtocol):
         assert self._status is not None
         if self._status > 0:
             self.childDataReceived(_OUTPUTS[1], self.diagnosis)
-        stdout, stderr = (bytes(self._output[fd][-self._output_max :]) for fd in _OUTPUTS)
+        stdout, stderr = (bytes(self._output[fd][-self.output_max :]) for fd in _OUTPUTS)
         self.result.callback(
             ProcessResult(
                 status=self._status,

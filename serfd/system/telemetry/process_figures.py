@@ -8,6 +8,8 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
+from msgspec import Struct
+
 from serfd.base.metrics import Metrics
 
 _STATM = Path("/proc/self/statm")
@@ -47,14 +49,13 @@ def measure_process(metrics: Metrics) -> None:
     )
 
 
-class GarbagePauses:
+class GarbagePauses(Struct, eq=False):
     """How long Python's garbage collections take; they stop all threads."""
 
-    def __init__(self) -> None:
-        self.total = 0
-        """Nanoseconds of all collections since `start`."""
-        self._started_at = 0
-        self._new: list[int] = []
+    total: int = 0
+    """Nanoseconds of all collections since `start`."""
+    _started_at: int = 0
+    _new: list[int] = []
 
     def start(self) -> None:
         """Start measuring."""

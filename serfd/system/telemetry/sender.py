@@ -6,6 +6,7 @@ values, counters with their increase, and each single sample.
 
 import logging
 from collections.abc import Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, DeferredList
@@ -24,24 +25,25 @@ GAUGE_INTERVAL: Final = 1.0
 _log = logging.getLogger("serfd.agent")
 
 
+@dataclass(eq=False, repr=False)
 class Telemetry:
     """Sends what is new in a node's metrics to the sinks, from `start` to `stop`."""
 
-    def __init__(
-        self, metrics: Metrics, sinks: Sequence[Sink], reactor: Reactor, *, host: str
-    ) -> None:
-        """`host`: this machine's name, which becomes a part of the gauges' names."""
-        self._metrics = metrics
-        self._sinks = sinks
-        self._reactor = reactor
-        self._host = host
+    _metrics: Metrics
+    _sinks: Sequence[Sink]
+    _reactor: Reactor
+    _: KW_ONLY
+    host: str
+    """This machine's name, which becomes a part of the gauges' names."""
+
+    def __post_init__(self) -> None:
         self._sent: dict[str, float] = {}
         """Each counter's value when it was last sent."""
         self._gauges_due = 0.0
         self._pauses = GarbagePauses()
         self._loop = LoopingCall(self._flush_due)
         self._limited_log = LimitedLog(_log, rate=0.1)
-        self._loop.clock = reactor
+        self._loop.clock = self._reactor
 
     def start(self) -> None:
         """Start sending; the first lines include what was counted before."""
@@ -85,7 +87,7 @@ class Telemetry:
         measure_process(self._metrics)
         self._metrics.gauge("runtime.total_gc_pause_ns", self._pauses.total)
         for name, value in self._metrics.gauges.items():
-            yield _line(line_name(name, self._host), value, "g")
+            yield _line(line_name(name, self.host), value, "g")
 
     def _counter_lines(self) -> Iterator[bytes]:
         for name, value in self._metrics.counters.items():

@@ -3,8 +3,10 @@
 import logging
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeAlias
 
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from serfd.base.metrics import Metrics
@@ -30,13 +32,15 @@ class Sink(Protocol):
         """Send nothing more. Fires when everything that could be sent has been sent."""
 
 
+@dataclass(eq=False, repr=False)
 class LineBuffer:
     """Lines that cannot be sent yet: the latest `WAITING_MAX`."""
 
-    def __init__(self, metrics: Metrics, dropped_counter: str) -> None:
-        """`dropped_counter`: the name under which `metrics` counts dropped lines."""
-        self._metrics = metrics
-        self._dropped_counter = dropped_counter
+    _metrics: Metrics
+    _dropped_counter: str
+    """The name under which `_metrics` counts dropped lines."""
+
+    def __post_init__(self) -> None:
         self._lines: deque[bytes] = deque(maxlen=WAITING_MAX)
 
     def add(self, lines: Sequence[bytes]) -> None:
@@ -57,12 +61,11 @@ class LineBuffer:
         self._metrics.count(self._dropped_counter, lines)
 
 
-class OutageLog:
+class OutageLog(Struct, eq=False):
     """Logs the start and the end of an outage, once each."""
 
-    def __init__(self, server: str) -> None:
-        self._server = server
-        self._is_down = False
+    _server: str
+    _is_down: bool = False
 
     def failed(self, why: str) -> None:
         """An attempt to send has failed."""

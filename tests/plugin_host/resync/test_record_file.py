@@ -49,9 +49,9 @@ def site(tmp_path):
 
 def test_a_change_costs_the_same_however_many_members_there_are(site, monkeypatch):
     sizes = []
-    tried = record_file._tried
+    tried = record_file.failure_of
     monkeypatch.setattr(
-        record_file, "_tried", lambda *args: sizes.append(len(args[2])) or tried(*args)
+        record_file, "failure_of", lambda *args: sizes.append(len(args[2])) or tried(*args)
     )
     for number in range(1000, 1300):
         site.store(f"n{number}")
