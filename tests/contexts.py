@@ -5,13 +5,13 @@ from random import Random
 
 from serfd.base.metrics import Metrics
 from serfd.protocol.context import Context
-from serfd.protocol.timers import Time
 
 
 def new_context(now=0.0, *, seed=1, log="serfd.memberlist"):
     """Return a context whose time the test sets, and whose timers and effects it reads."""
     return Context(
-        time=Time(now),
+        now=now,
+        epoch=0.0,
         rng=Random(seed),
         nonce=lambda: bytes(12),
         metrics=Metrics(),

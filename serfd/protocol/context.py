@@ -11,7 +11,7 @@ from serfd.base.errors import CommandError
 from serfd.base.limits import LimitedLog, event_lines
 from serfd.base.metrics import Metrics
 from serfd.protocol.effects import Command, Effect, Finish, NonceSource, Notify, T
-from serfd.protocol.timers import Args, Time, TimedCalls
+from serfd.protocol.timers import Args, TimedCalls
 
 
 class Log:
@@ -20,10 +20,19 @@ class Log:
     A `kind` is one of a few fixed names in the code, never derived from a stranger's input.
     """
 
-    __slots__ = ("_limited", "_member_lines", "_time", "debug", "error", "info", "log", "warning")
+    __slots__ = (
+        "_context",
+        "_limited",
+        "_member_lines",
+        "debug",
+        "error",
+        "info",
+        "log",
+        "warning",
+    )
 
-    def __init__(self, log: logging.Logger, time: Time) -> None:
-        self._time = time
+    def __init__(self, log: logging.Logger, context: "Context") -> None:
+        self._context = context
         self._limited = LimitedLog(log)
         self._member_lines = event_lines(log)
         self.log = log.log
@@ -34,7 +43,7 @@ class Log:
 
     def limited(self, level: int, kind: str, line: str, *args: object) -> None:
         """Log a line that a stranger can cause: at most one a second of each `kind`."""
-        self._limited(level, kind, self._time.now, line, *args)
+        self._limited(level, kind, self._context.now, line, *args)
 
     def warn_limited(self, kind: str, line: str, *args: object) -> None:
         """Log a warning that a stranger can cause: at most one a second of each `kind`."""
@@ -46,33 +55,48 @@ class Log:
 
     def member(self, kind: str, line: str, *args: object) -> None:
         """Log what happened to a member, unless too many lines of this `kind` were logged."""
-        self._member_lines(logging.INFO, kind, self._time.now, line, *args)
+        self._member_lines(logging.INFO, kind, self._context.now, line, *args)
 
 
 class Context:
     """The time, timers, randomness, effects, metrics, log and sizes of one layer of a node.
 
-    Each layer has its own timers and its own log. All the rest is shared by the whole node.
+    Each layer has its own timers and its own log. `Node` sets the time of both layers together,
+    and all the rest is shared by the whole node.
     """
 
-    __slots__ = ("effects", "log", "metrics", "nonce", "rng", "sizes", "time", "timers")
+    __slots__ = ("effects", "epoch", "log", "metrics", "nonce", "now", "rng", "sizes", "timers")
 
     def __init__(
-        self, *, time: Time, rng: Random, nonce: NonceSource, metrics: Metrics, log: logging.Logger
+        self,
+        *,
+        now: float,
+        epoch: float,
+        rng: Random,
+        nonce: NonceSource,
+        metrics: Metrics,
+        log: logging.Logger,
     ) -> None:
-        self.time = time
+        self.now = now
+        """The time of the input being handled, in monotonic seconds."""
+        self.epoch = epoch
+        """The wall-clock time, in seconds since 1970, at which monotonic time was 0."""
         self.rng = rng
         self.nonce = nonce
         self.metrics = metrics
-        self.log = Log(log, time)
+        self.log = Log(log, self)
         self.timers = TimedCalls()
         self.effects: list[Effect] = []
         """What the node wants done, in order. Components append; `Node` takes them out."""
         self.sizes = Sizes()
 
+    def date(self) -> float:
+        """Return `now` on the wall clock, in seconds since 1970; only for people."""
+        return self.epoch + self.now
+
     def call_later(self, seconds: float, method: Callable[[*Args], None], *args: *Args) -> None:
         """Make this call after so many seconds. If the call is set already, move it."""
-        self.timers.set((method, args), self.time.now + seconds)
+        self.timers.set((method, args), self.now + seconds)
 
     def notify(self, listener: Callable[[*Args], None] | None, *args: *Args) -> None:
         """Have the driver call a function of the node's owner, unless the owner has set none."""
@@ -86,6 +110,6 @@ class Context:
     def for_layer(self, log: logging.Logger) -> "Context":
         """Return the context for another layer of the same node."""
         other = copy(self)
-        other.log = Log(log, self.time)
+        other.log = Log(log, other)
         other.timers = TimedCalls()
         return other

@@ -1,4 +1,4 @@
-"""The timers of a state machine, and `Time`, which tells its components the present time.
+"""The timers of a state machine.
 
 A timer is a key with a deadline. Setting a timer again moves it. In `TimedCalls`, that key is a
 method with its arguments.
@@ -123,19 +123,3 @@ class TimedCalls(Timers[tuple[Callable[..., object], tuple[Any, ...]]]):
         while (call := self.pop_due(now)) is not None:
             method, args = call
             method(*args)
-
-
-class Time:
-    """The time of the input being handled. `Node` sets it, and every component reads it."""
-
-    __slots__ = ("epoch", "now")
-
-    def __init__(self, now: float, epoch: float = 0.0) -> None:
-        self.now = now
-        """Monotonic seconds."""
-        self.epoch = epoch
-        """The wall-clock time, in seconds since 1970, at which monotonic time was 0."""
-
-    def date(self) -> float:
-        """Return `now` on the wall clock, in seconds since 1970; only for people."""
-        return self.epoch + self.now

@@ -149,7 +149,7 @@ class Examiner:
         if ping.exam != _QUESTION:
             return ping.exam[:STREAM_PADDING]
         settings = structs.asdict(self.config)
-        facts = Facts(self.context.time.date(), settings, source.host, self._call_back(ping))
+        facts = Facts(self.context.date(), settings, source.host, self._call_back(ping))
         return msgpack.encode(facts, enc_hook=float)
 
     def _acked(self, listener: Listener, _: Ack) -> None:
@@ -164,7 +164,7 @@ class Examiner:
         peer = self.find_member(ping.source_node)
         if peer is None or not lives_at(peer, ping.source_addr, ping.source_port):
             return False
-        if not self._call_back_budget.take(self.context.time.now):
+        if not self._call_back_budget.take(self.context.now):
             return False
         for _ in range(CALL_PACKETS):
             self.sender.send((encode(Ack(ping.seq)),), peer.address)

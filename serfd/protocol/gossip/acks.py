@@ -49,7 +49,7 @@ class AwaitedAcks:
 
         No timer is needed: pings that nobody answers pile up only while further ones are sent.
         """
-        now = self._context.time.now
+        now = self._context.now
         expiring = self._expiring
         while expiring and (expiring[0][0] < now or expiring[0][1] not in self.by_seq):
             _, expired, pings = expiring.popleft()

@@ -137,7 +137,7 @@ class Conflicts:
             # An open conflict goes on. One that the holder has won stays in `_by_name`, so that
             # further copies of the claim start no new pings before `claimable_at`.
             conflict.heard_again(rumour)
-            begins = not conflict.is_open and self.context.time.now >= conflict.claimable_at
+            begins = not conflict.is_open and self.context.now >= conflict.claimable_at
         if begins:
             self._begin(held, rumour)
 
@@ -145,7 +145,7 @@ class Conflicts:
         """Ping again, ask others to ping, or decide."""
         conflict = self._by_name[name]
         held = self.table.get(name)
-        now = self.context.time.now
+        now = self.context.now
         assert conflict.holder_seq is not None
         has_claimant_answered = conflict.claimant_seq is None
         # The holder was forgotten, or has stayed silent. If the claimant is silent too and no death
@@ -175,7 +175,7 @@ class Conflicts:
         # A farewell takes effect at once.
         if conflict is None or not conflict.is_open or rumour.node == rumour.accuser:
             return False
-        now = self.context.time.now
+        now = self.context.now
         timers = self.context.timers
         # An outdated or implausible notice is dropped. After any other, the holder gets only the
         # time of one that has failed: a probe timeout from the first ping.
@@ -205,7 +205,7 @@ class Conflicts:
         answered; it need not wait for its next state exchange.
         """
         conflict = self._by_name.get(peer.name)
-        if conflict is not None and self.table.may_move(peer, self.context.time.now):
+        if conflict is not None and self.table.may_move(peer, self.context.now):
             self._begin(peer, conflict.rumour)
 
     def forget(self, name: str) -> None:
@@ -227,7 +227,7 @@ class Conflicts:
         if self._by_name.is_full:
             # The oldest conflict that is settled makes room.
             self.forget(next(name for name, old in self._by_name.items() if not old.is_open))
-        now = self.context.time.now
+        now = self.context.now
         conflict = NameConflict(rumour, now, holder_deadline=now + self._silence_allowed(held))
         conflict.holder_seq = self._holder_pings.open(conflict)
         conflict.claimant_seq = self._claimant_pings.open(conflict)
@@ -253,7 +253,7 @@ class Conflicts:
             there = socket_address(conflict.rumour.addr, conflict.rumour.port)
             self.prober.ping(conflict.claimant_seq, held.name, there)
         conflict.holder_pings += 1
-        again = self.context.time.now + self._pauses.pause(conflict.holder_pings)
+        again = self.context.now + self._pauses.pause(conflict.holder_pings)
         self.context.timers.call_at(
             min(again, conflict.holder_deadline), self._holder_overdue, held.name
         )
@@ -265,7 +265,7 @@ class Conflicts:
     def _holder_acked(self, conflict: NameConflict, ack: Ack) -> None:
         self._holder_pings.close(ack.seq)
         conflict.holder_seq = None
-        conflict.claimable_at = self.context.time.now + CLAIM_BACKOFF
+        conflict.claimable_at = self.context.now + CLAIM_BACKOFF
         self.context.timers.cancel_call(self._holder_overdue, conflict.rumour.node)
         held = self.table.get(conflict.rumour.node)
         if held is not None:

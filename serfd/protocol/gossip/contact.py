@@ -95,12 +95,12 @@ class Contact:
     @property
     def is_lost(self) -> bool:
         """Whether nobody has answered for so long that a connectivity check has failed too."""
-        return self.context.time.now - self.prober.answered_at > self.prober.silence_max
+        return self.context.now - self.prober.answered_at > self.prober.silence_max
 
     @property
     def is_deaf(self) -> bool:
         """Whether no packet has arrived for as long, so that no refutation can have either."""
-        return self.context.time.now - self.prober.last_packet_at > self.prober.silence_max
+        return self.context.now - self.prober.last_packet_at > self.prober.silence_max
 
     def expect_state(self) -> None:
         """This node belongs to a cluster that it has not met since it started."""
@@ -113,7 +113,7 @@ class Contact:
 
     def check(self) -> float:
         """Check connectivity, unless a check is under way. Return when the check began."""
-        if self.context.time.now >= self._check_began_at + self.config.probe_timeout:
+        if self.context.now >= self._check_began_at + self.config.probe_timeout:
             self._count_checks()
             self._check_connectivity()
         return self._check_began_at
@@ -128,7 +128,7 @@ class Contact:
         )
         self.standing = self.standing.woke_up()
         # This also keeps `probe_due` from adding a request to those below.
-        self.woke_at = self._state_asked_at = self.context.time.now
+        self.woke_at = self._state_asked_at = self.context.now
         # Several, because some of them may be gone.
         for peer in self.table.choose_alive(CATCH_UP_MEMBERS, self.context.rng):
             self.requests.ask(peer.address, peer.name)
@@ -153,7 +153,7 @@ class Contact:
         # Gossip may yet bring the news that the sender is alive, so `probe_due` asks it only later,
         # and only if it is still missing. One such node is remembered at a time.
         if self._missing is None and name and self._is_missing(name, source):
-            due = self.context.time.now + MISSING_INTERVALS * self.config.probe_interval
+            due = self.context.now + MISSING_INTERVALS * self.config.probe_interval
             self._missing = name, source, due
             # A node that has just started asks at once: all the nodes that it joins may have
             # restarted too, and know nothing of the cluster that the sender belongs to.
@@ -172,7 +172,7 @@ class Contact:
         peer = self.table.get(name)
         if peer is None or peer.is_present or peer is self.table.local:
             return
-        if self._end_notices.take(self.context.time.now):
+        if self._end_notices.take(self.context.now):
             self.prober.tell_of_end(peer)
 
     @property
@@ -189,7 +189,7 @@ class Contact:
     def state_merged(self, *, asked: bool) -> None:
         """Another node's full state was merged; `asked`: this node has asked for it."""
         if not self.standing.has_met:
-            self._first_state_at = self.context.time.now
+            self._first_state_at = self.context.now
         self.standing = self.standing.state_merged(asked=asked, is_join_running=self.is_joining)
         # If the new standing still wants a state, `probe_due` may ask for one at once.
         self._state_asked_at = -math.inf
@@ -197,7 +197,7 @@ class Contact:
 
     def probe_due(self) -> None:
         """A probe is due: check connectivity, and ask for a state, if there is a need."""
-        now = self.context.time.now
+        now = self.context.now
         config = self.config
         # After the first state, the other addresses of a join get a probe timeout to answer.
         if now >= self._first_state_at + config.probe_timeout:
@@ -269,7 +269,7 @@ class Contact:
 
     def _check_connectivity(self) -> None:
         """Ping random members, the one that answered last, and those whose failure is doubtful."""
-        self._check_began_at = self.context.time.now
+        self._check_began_at = self.context.now
         prober = self.prober
         count = CHECKED_WHILE_LATE if self.lag.is_late else CHECKED_MEMBERS
         present = self.table.choose_alive(count, self.context.rng)

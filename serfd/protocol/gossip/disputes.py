@@ -120,7 +120,7 @@ class Disputes:
     def _round_due(self) -> None:
         """Ping the silent members again, or give them up."""
         for dispute in list(self._pings.subjects()):
-            waited = self.context.time.now - dispute.began_at
+            waited = self.context.now - dispute.began_at
             # After its last ping, a member on a slow link stays open until two of its round trips
             # have passed since the first.
             if dispute.rounds < ROUNDS:
@@ -140,7 +140,7 @@ class Disputes:
         while self._waiting and len(self._pings) < PINGED_MAX:
             dispute = self._waiting.popleft()
             dispute.seq = self._pings.open(dispute)
-            dispute.began_at = self.context.time.now
+            dispute.began_at = self.context.now
             self._ping(dispute)
         self._set_timer()
 
@@ -193,7 +193,7 @@ class Disputes:
 
     def _acked_late(self, dispute: Dispute, _: Ack) -> None:
         self._late_pings.close(dispute.seq)
-        seconds = self.context.time.now - dispute.began_at
+        seconds = self.context.now - dispute.began_at
         # Open pings expire only when further ones are sent, so the age is checked here too.
         if seconds <= MEASURED_MAX:
             dispute.has_answered = True

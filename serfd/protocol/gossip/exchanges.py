@@ -90,7 +90,7 @@ class Exchanges:
 
     def opened(self, peer: Address, refusal: str | None) -> StreamId:
         """A peer connected; `refusal`: why it is not let in."""
-        now = self.context.time.now
+        now = self.context.now
         stream = self._next_stream()
         if refusal is not None:
             self._refuse(stream, peer, f"its sender {refusal}")
@@ -119,7 +119,7 @@ class Exchanges:
             return
         exchange.bytes_received += len(data)
         exchange.reader.feed(data)
-        self._places.heard(stream, self.context.time.now)
+        self._places.heard(stream, self.context.now)
         if self._enforce_byte_limits(exchange):
             self._read(exchange)
 
@@ -159,22 +159,22 @@ class Exchanges:
 
     def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:
         """Send a request of the layer above, and wait `timeout` seconds for the answer."""
-        exchange = self._open(to, fetch, until=self.context.time.now + timeout)
+        exchange = self._open(to, fetch, until=self.context.now + timeout)
         self._write(exchange, encode(Ping(0, "", fetch=fetch.request)))
 
     def test(self, to: Address, test: StreamTest, timeout: float) -> None:
         """Send a ping, and wait `timeout` seconds for the ack."""
-        exchange = self._open(to, test, until=self.context.time.now + timeout)
+        exchange = self._open(to, test, until=self.context.now + timeout)
         self._write(exchange, encode(test.ping))
 
     def _push_pull(self, to: Address, purpose: PushPull) -> None:
-        exchange = self._open(to, purpose, until=self.context.time.now + self.config.tcp_timeout)
+        exchange = self._open(to, purpose, until=self.context.now + self.config.tcp_timeout)
         self._write_state(exchange, join=purpose.join is not None)
 
     def _open(self, to: Address, purpose: Purpose, *, until: float) -> Exchange:
         stream = self._next_stream()
         reader = StreamReader(self.envelope, accepting=False)
-        self._streams[stream] = Exchange(stream, to, reader, purpose, self.context.time.now)
+        self._streams[stream] = Exchange(stream, to, reader, purpose, self.context.now)
         self.context.metrics.count("memberlist.tcp.connect")
         self.context.timers.call_at(until, self._timed_out, stream)
         self.context.effects.append(Connect(stream, to))
@@ -185,11 +185,11 @@ class Exchanges:
     def _write_state(self, exchange: Exchange, *, join: bool) -> None:
         # Drop the entries of members that ended long ago. One of them may be back without this node
         # knowing, and the peer would take the old entry for a new leave.
-        self.table.forget_gone(self.context.time.now)
+        self.table.forget_gone(self.context.now)
         state = self._own_state.encode(self.delegate.local_state(), join=join)
         self.context.metrics.gauge("memberlist.size.local", len(state))
         if self.envelope.compress:
-            state = self._own_state.compress(state, self.context.time.now, join=join)
+            state = self._own_state.compress(state, self.context.now, join=join)
         self._write(exchange, state)
 
     def _write(self, exchange: Exchange, body: bytes) -> None:
@@ -387,7 +387,7 @@ class Exchanges:
         """Forget a stream, free its place, bytes and timers, and tell a fetch that it is over."""
         del self._streams[exchange.stream]
         if isinstance(exchange.purpose, PushPull):
-            elapsed = self.context.time.now - exchange.opened_at
+            elapsed = self.context.now - exchange.opened_at
             self.context.metrics.sample("memberlist.pushPullNode", elapsed)
         self._places.give_back(exchange.stream)
         self.held_bytes.change(exchange.peer.host, -exchange.held)

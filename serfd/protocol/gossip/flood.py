@@ -56,7 +56,7 @@ class Flood:
 
     def takes(self, message: bytes, *, is_own: bool) -> bool:
         """Count an event. Return whether it is part of a flood, and will be sent from here."""
-        now = self.context.time.now
+        now = self.context.now
         if not self._bucket.take(now):
             # The flood lasts until the bucket has had time to fill up again.
             self._ends_at = now + BURST / RATE
@@ -74,9 +74,7 @@ class Flood:
         `lost_at`: when a packet of this node was last known to be lost.
         """
         # A round that is a little late does not delay the next.
-        self._round_sent_at = max(
-            self._round_sent_at + INTERVAL, self.context.time.now - INTERVAL / 2
-        )
+        self._round_sent_at = max(self._round_sent_at + INTERVAL, self.context.now - INTERVAL / 2)
         own, self._own = self._own[:OWN_PER_ROUND], self._own[OWN_PER_ROUND:]
         relayed, self._relayed = self._relayed, []
         if self._own:
@@ -85,7 +83,7 @@ class Flood:
         others = {peer.address for peer in self.table if peer.is_present} - {here}
         # The other members by address, beginning after this node and wrapping around.
         ring = sorted(others, key=lambda address: (address < here, address))
-        copies = SPARE_COPIES * (2 if self.context.time.now < lost_at + LOSSY_FOR else 1)
+        copies = SPARE_COPIES * (2 if self.context.now < lost_at + LOSSY_FOR else 1)
         # This node's own events go to everybody. Spare copies of all events go to the first members
         # of the ring; if there are too few members, some get several.
         yield own, ring

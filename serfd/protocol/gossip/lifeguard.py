@@ -49,15 +49,15 @@ class Lag:
     """
 
     __slots__ = (
+        "_context",
         "_hold_back_until",
         "_late_timer_fired_at",
-        "_time",
         "_timers",
         "_watch_until",
     )
 
     def __init__(self, context: Context) -> None:
-        self._time = context.time
+        self._context = context
         self._timers = context.timers
         self._late_timer_fired_at = -math.inf
         self._watch_until = -math.inf
@@ -65,7 +65,7 @@ class Lag:
 
     def note(self, due: float | None) -> None:
         """Note that a timer which was `due` at that time fires now."""
-        now = self._time.now
+        now = self._context.now
         if due is None:
             return
         delay = now - due
@@ -84,7 +84,7 @@ class Lag:
         After a stall, the node handles waiting packets before it fires its timers. So a pending
         timer that was due in the watch period counts as soon as it is late, before `note` sees it.
         """
-        now = self._time.now
+        now = self._context.now
         due = self._timers.earliest
         if due is not None and self._late_timer_fired_at <= due < min(
             self._watch_until, now - LATE_MIN
@@ -94,7 +94,7 @@ class Lag:
 
     def stretch(self, pause: float) -> float:
         """Return the seconds until a message is repeated: `pause`, or more while holding back."""
-        return max(pause, self._hold_back_until - self._time.now)
+        return max(pause, self._hold_back_until - self._context.now)
 
 
 def suspicion_timeout_min(members: int, interval: float, multiplier: int) -> float:

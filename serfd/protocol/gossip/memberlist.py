@@ -198,7 +198,7 @@ class Memberlist:
 
     def start(self) -> None:
         """Become alive. Call once, before any input."""
-        self.rumours.spread(self.table.start(self._context.time.now))
+        self.rumours.spread(self.table.start(self._context.now))
         self._context.metrics.count("memberlist.msg.alive")
         self._delegate.members_joined((self.local,))
         self.prober.start()
@@ -235,7 +235,7 @@ class Memberlist:
 
     def wake(self) -> None:
         """Time passed: do what is due."""
-        now = self._context.time.now
+        now = self._context.now
         due = self._context.timers.earliest
         self.symptoms.check_delay(due)
         self.lag.note(due)
@@ -273,7 +273,7 @@ class Memberlist:
 
     def leave(self, handle: Hashable) -> None:
         """Declare this node as left; the handle is over when that was gossiped."""
-        farewell = self.table.leave(self._context.time.now)
+        farewell = self.table.leave(self._context.now)
         self.rumours.spread(farewell, handle=handle)
         self._context.metrics.count("memberlist.msg.dead")
         self._delegate.member_left(self.local)
@@ -290,7 +290,7 @@ class Memberlist:
     @property
     def is_lossy(self) -> bool:
         """Whether a probe's direct ping has gone unanswered recently."""
-        return self._context.time.now < self.prober.ack_missed_at + LOSSY_FOR
+        return self._context.now < self.prober.ack_missed_at + LOSSY_FOR
 
     @property
     def health_score(self) -> int:
@@ -437,7 +437,7 @@ class Memberlist:
         self.outbox.round_started()
         config = self._config
         peers = self.table.next_to_gossip(
-            config.gossip_nodes, died_after=self._context.time.now - config.gossip_to_the_dead_time
+            config.gossip_nodes, died_after=self._context.now - config.gossip_to_the_dead_time
         )
         for peer in peers:
             self.sender.send_gossip(peer)

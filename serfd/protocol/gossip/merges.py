@@ -249,7 +249,7 @@ class Merges:
         # A peer that lacks the primary key may be the exception, so it is reported only if no probe
         # was answered for a while.
         understood_until = self.prober.acked_at + UNDERSTOOD_INTERVALS * self.config.probe_interval
-        if merge.other_key is not None and self.context.time.now > understood_until:
+        if merge.other_key is not None and self.context.now > understood_until:
             self.delegate.other_key_understood(merge.other_key)
         if merge.join is not None:
             merge.join.answered()

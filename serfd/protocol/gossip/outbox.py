@@ -219,10 +219,10 @@ class Outbox:
         )
         due = self._gossiped_at + (BURST_GAP if is_urgent else self._interval)
         if planned is None or due < planned:
-            self.context.timers.call_at(max(due, self.context.time.now), self.gossip_due)
+            self.context.timers.call_at(max(due, self.context.now), self.gossip_due)
 
     def round_started(self) -> None:
-        self._gossiped_at = self.context.time.now
+        self._gossiped_at = self.context.now
         self._rushed_rounds_left = max(0, self._rushed_rounds_left - 1)
         self._filled_beside.clear()
 

@@ -28,7 +28,7 @@ class Pacing:
     def __init__(
         self, context: Context, config: GossipConfig, table: MemberTable, lag: Lag
     ) -> None:
-        self._time = context.time
+        self._context = context
         self._config = config
         self._table = table
         self._lag = lag
@@ -74,7 +74,7 @@ class Pacing:
 
     def sent(self, seq: int, peer: Peer, *, is_probe: bool = False) -> None:
         """Measure the round trip of a ping that its receiver acks at once."""
-        now = self._time.now
+        now = self._context.now
         timed = self._timed
         while timed and next(iter(timed.values()))[1] < now - MEASURED_MAX:
             timed.popitem(last=False)
@@ -85,7 +85,7 @@ class Pacing:
         if (timed := self._timed.get(ack.seq)) is None:
             return None
         peer, sent_at, is_probe = timed
-        seconds = self._time.now - sent_at
+        seconds = self._context.now - sent_at
         config = self._config
         # Indirect pings begin after `probe_timeout`, and the member that relays an ack drops its
         # payload. Such an ack says nothing about the direct round trip.

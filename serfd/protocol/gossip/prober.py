@@ -81,9 +81,9 @@ class Prober:
         self.awareness = Awareness(self.config.awareness_max_multiplier)
         self.acked_at = -math.inf
         """When a probe was last answered."""
-        self.answered_at = self.context.time.now
+        self.answered_at = self.context.now
         """When any member last answered this node in any way, if only with a nack."""
-        self.last_packet_at = self.context.time.now
+        self.last_packet_at = self.context.now
         self.ack_missed_at = -math.inf
         """When the direct ping of a probe last went unanswered."""
         self.last_answerer: Peer | None = None
@@ -104,7 +104,7 @@ class Prober:
 
     def probe_next(self) -> None:
         """Probe the next member, unless a probe is still running."""
-        now = self.context.time.now
+        now = self.context.now
         self.context.call_later(self.config.probe_interval, self.listener.probe_due)
         if self._probe is not None:
             # However many intervals pass during a probe, one new probe follows when it ends.
@@ -142,7 +142,7 @@ class Prober:
     def _ask_others(self, probe: Probe) -> None:
         """The direct ping was not answered: ask other members to ping, and ping over TCP."""
         peer = probe.peer
-        self.ack_missed_at = self.context.time.now
+        self.ack_missed_at = self.context.now
         probe.nacks_expected = self.ping_through_others(probe.seq, peer)
         if peer.protocol_max >= TCP_PING_PROTOCOL:
             self.streams.ping_over_tcp(probe, self.ping_message(probe.seq, peer.name))
@@ -200,7 +200,7 @@ class Prober:
         self.context.log.warning("Reached %s over TCP but not over UDP: %s", probe.peer.name, hint)
 
     def _end_probe(self, probe: Probe, health_change: int) -> None:
-        self.context.metrics.sample("memberlist.probeNode", self.context.time.now - probe.started)
+        self.context.metrics.sample("memberlist.probeNode", self.context.now - probe.started)
         self._probe = None
         self._probe_pings.close(probe.seq)
         self.context.timers.cancel_call(self._ask_others, probe)
@@ -230,15 +230,15 @@ class Prober:
 
     def answered(self, peer: Peer | None = None) -> None:
         """A member has answered, so this node is heard. A nack or a state names no `peer`."""
-        silence = self.context.time.now - self.answered_at
-        self.answered_at = self.context.time.now
+        silence = self.context.now - self.answered_at
+        self.answered_at = self.context.now
         self.last_answerer = peer or self.last_answerer
         if silence > self.silence_max:
             self.listener.heard_again()
 
     def _probe_acked(self, peer: Peer, ack: Ack) -> None:
         probe = self._probe
-        now = self.context.time.now
+        now = self.context.now
         assert probe is not None
         if (
             ack.payload
@@ -258,7 +258,7 @@ class Prober:
     def packet_started(self, *, is_own: bool = False) -> None:
         """A new packet is being handled; it may get one answer."""
         if not is_own:  # a packet from this node itself does not show that UDP arrives from others
-            self.last_packet_at = self.context.time.now
+            self.last_packet_at = self.context.now
             self.symptoms.unheard_probes = 0
         self._is_packet_answered = False
 
@@ -313,7 +313,7 @@ class Prober:
             self.symptoms.drop("message", source, f"indirect pings: {refusal}")
             return
         self._relay_shares.take(source.host)
-        now = self.context.time.now
+        now = self.context.now
         config = self.config
         relay = RelayedPing(
             asker,

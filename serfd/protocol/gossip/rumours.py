@@ -139,7 +139,7 @@ class Rumours:
         takes much less CPU time. It stops at the first state that needs more than an entry.
         """
         table = self.table
-        now = self.context.time.now
+        now = self.context.now
         rng = self.context.rng
         rumours: dict[str, Alive] = {}
         peers: list[Peer] = []
@@ -164,7 +164,7 @@ class Rumours:
 
     def suspect(self, rumour: Suspect, source: Address) -> None:
         """A member is said to be silent."""
-        match self.table.suspect(rumour, self.context.time.now):
+        match self.table.suspect(rumour, self.context.now):
             case Ignored():
                 pass
             case Doubted(peer, why):
@@ -202,7 +202,7 @@ class Rumours:
             # on this side and is alive. So a failed accuser's notice is only a suspicion.
             self.suspect(Suspect(*rumour), source)
             return
-        match self.table.dead(rumour, self.context.time.now):
+        match self.table.dead(rumour, self.context.now):
             case Ignored():
                 pass
             case Doubted(peer, why):
@@ -247,7 +247,7 @@ class Rumours:
 
         Call it before the entry is treated as a rumour.
         """
-        refute = self.table.answered(name, incarnation, source, self.context.time.now)
+        refute = self.table.answered(name, incarnation, source, self.context.now)
         if refute is not None:
             self._refute(refute.incarnation, f"what {source} believes")
 
@@ -260,7 +260,7 @@ class Rumours:
         if peer is not None and peer.is_present and peer is not self._local:
             self._forget_suspicion(name)
             self.conflicts.forget(name)
-            self.table.bury(peer, self.context.time.now)
+            self.table.bury(peer, self.context.now)
 
     def spread(self, rumour: Alive | Suspect | Dead, *, handle: Hashable | None = None) -> None:
         """Gossip a rumour, unless it would revive this node after its farewell."""
@@ -330,7 +330,7 @@ class Rumours:
                     # It may be this node's earlier life. It is a rival only if it answers.
                     self.conflicts.ping_namesake(claimant)
                     self.delegate.name_conflict(held, claimant)
-                elif not self.table.may_move(held, self.context.time.now):
+                elif not self.table.may_move(held, self.context.now):
                     # `dead_node_reclaim_time` still reserves the name, so this is only reported.
                     self.delegate.name_conflict(held, claimant)
                 else:
@@ -389,7 +389,7 @@ class Rumours:
         self, rumour: Alive, *, moves: bool = False, is_first_hand: bool = False
     ) -> AliveDecision:
         """Let the table decide; if it is full, a member that never answered may give way."""
-        now = self.context.time.now
+        now = self.context.now
         rng = self.context.rng
         decision = self.table.alive(rumour, now, rng, moves=moves, is_first_hand=is_first_hand)
         # Beyond the rate of replacements, the callers treat `Crowded` as a refusal.
@@ -409,7 +409,7 @@ class Rumours:
     def _doubted(self, peer: Peer, why: str, source: Address) -> None:
         """Ask a member about an incarnation that is too high to be believed because of a rumour."""
         self._refused(peer.name, why, source)
-        may_ask = self._doubt_exchanges.take(self.context.time.now)
+        may_ask = self._doubt_exchanges.take(self.context.now)
         if peer is self._local:
             # The rumour is about this node, so its sender is asked. If that member's state has the
             # same incarnation, `answered` refutes it; if not, there is nothing to refute.
@@ -488,7 +488,7 @@ class Rumours:
         if is_void or suspicion.needs_last_ping(self.prober.acked_at):
             suspicion.connectivity_checked_at = self.contact.check()
             self._ask_suspect(name, suspicion)
-        elif self.context.time.now >= suspicion.verdict_at:
+        elif self.context.now >= suspicion.verdict_at:
             self._declare_dead(name)
         else:
             self._set_suspicion_timer(name, suspicion)
@@ -506,7 +506,7 @@ class Rumours:
         timeout_min = self.suspicion_timeout_min()
         suspicion = Suspicion(
             rumour.accuser,
-            self.context.time.now,
+            self.context.now,
             needed=needed,
             timeout_min=timeout_min,
             timeout_max=timeout_min * self.config.suspicion_max_timeout_mult,
@@ -527,7 +527,7 @@ class Rumours:
         # The last ping goes out early, so that waiting for its ack does not delay the verdict.
         if suspicion.needs_last_ping(self.prober.acked_at):
             due -= self.config.probe_timeout
-        self.context.timers.call_at(max(due, self.context.time.now), self._suspicion_due, name)
+        self.context.timers.call_at(max(due, self.context.now), self._suspicion_due, name)
 
     def _ask_suspect(self, name: str, suspicion: Suspicion) -> None:
         """Ping a suspect before it is declared dead."""
@@ -536,7 +536,7 @@ class Rumours:
         self._last_pings.close(suspicion.last_ping_seq)
         seq = self._last_pings.open(name)
         patience = self.config.probe_timeout + self.pacing.ack_delay(peer)
-        suspicion.ask(seq, self.context.time.now, patience=patience)
+        suspicion.ask(seq, self.context.now, patience=patience)
         self.prober.ping_suspect(seq, peer)
         self._set_suspicion_timer(name, suspicion)
 
@@ -546,7 +546,7 @@ class Rumours:
         suspicion = self._suspicions[name]
         peer = self.table.get(name)
         assert peer is not None
-        suspicion.restart(self.context.time.now)
+        suspicion.restart(self.context.now)
         self._set_suspicion_timer(name, suspicion)
         self.requests.ask(peer.address)
 

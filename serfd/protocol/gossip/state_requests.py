@@ -59,7 +59,7 @@ class StateRequests:
 
     def ask(self, address: Address, name: str | None = None) -> None:
         """Exchange state now with the member at this address."""
-        now = self.context.time.now
+        now = self.context.now
         is_repeated = now < self._asked_at.get(address, -math.inf) + self.config.probe_timeout
         if not is_repeated and now >= self._held_back_until and self._rate.take(now):
             self._last_started_at = now
@@ -81,7 +81,7 @@ class StateRequests:
 
     def _due(self) -> None:
         """Exchange state with a random member."""
-        now = self.context.time.now
+        now = self.context.now
         interval = self.config.push_pull_interval
         if interval > 0:
             self.context.call_later(interval * self._interval_scale, self._due)
@@ -98,7 +98,7 @@ class StateRequests:
 
     def _bring_forward(self, delay: float, *, is_urgent: bool = False) -> None:
         """Move the next exchange forward to `delay` seconds from now, as far as limits allow."""
-        now = self.context.time.now
+        now = self.context.now
         timers = self.context.timers
         seconds_until_allowed = self._rate.missing(now) / REQUESTS_RATE
         due = now + max(delay, seconds_until_allowed)

@@ -81,7 +81,7 @@ class Symptoms:
 
     def check_delay(self, due: float | None) -> None:
         """Record a stall of this process if its earliest timer, which was `due` then, is late."""
-        now = self._context.time.now
+        now = self._context.now
         # A timer that was due before the last stall ended is late because of that same stall.
         if due is None or due < self._stall[1]:
             return
@@ -94,21 +94,19 @@ class Symptoms:
     def accused(self, accuser: str, how: str) -> None:
         """Note that this node has refuted `accuser`, which said that it is suspected or dead."""
         self.count += 1
-        self._accusations.append((self._context.time.now, accuser))
+        self._accusations.append((self._context.now, accuser))
         self._note("suspected", f"was {how} by {accuser}, and refuted it")
 
     @property
     def accusers(self) -> list[str]:
         """The members that keep suspecting this node, if any do."""
-        recent = [
-            name for at, name in self._accusations if self._context.time.now - at < SYMPTOM_TIME
-        ]
+        recent = [name for at, name in self._accusations if self._context.now - at < SYMPTOM_TIME]
         return sorted(set(recent)) if len(recent) == ACCUSATIONS else []
 
     @property
     def since_accusation(self) -> float:
         """Seconds since the last accusation that `accusers` counts; 0 if there are no accusers."""
-        return self._context.time.now - self._accusations[-1][0] if self.accusers else 0.0
+        return self._context.now - self._accusations[-1][0] if self.accusers else 0.0
 
     def failed(self, name: str, judge: str, accusers: Sequence[str], *, is_cut_off: bool) -> None:
         """Keep an explanation of how the member `name` was declared failed by `judge`.
@@ -122,7 +120,7 @@ class Symptoms:
             parts.append(f"confirmed by {' and '.join(accusers[1:])}")
         text = ", ".join([*parts, f"declared by {judge}"])
         began, ended = self._stall
-        ago = self._context.time.now - ended
+        ago = self._context.now - ended
         if ago < STALL_RECENT:
             text += f"; this node had stalled for {ended - began:.1f} s, {ago:.0f} s earlier"
         if is_cut_off:
@@ -135,7 +133,7 @@ class Symptoms:
 
     def sent_unknown(self, member: str, parts: Iterable[str]) -> None:
         """Note that a member's message had parts that this release lacks; `parts` describe them."""
-        now = self._context.time.now
+        now = self._context.now
         at, earlier = self._unknown_parts.get(member, (now, []))
         distinct = dict.fromkeys((*earlier, *parts) if now - at < SYMPTOM_TIME else parts)
         # A problem names `NAMED_MAX` parts; one more shows that there are others.
@@ -144,19 +142,19 @@ class Symptoms:
     @property
     def unknown_parts(self) -> dict[str, list[str]]:
         """By member, the parts of its recent one-packet messages that this release lacks."""
-        since = self._context.time.now - SYMPTOM_TIME
+        since = self._context.now - SYMPTOM_TIME
         return {name: parts for name, (at, parts) in self._unknown_parts.items() if at > since}
 
     def stranger_refused(self, host: str) -> None:
         """This node has refused a public sender that is no member."""
-        self._strangers.renew(host, self._context.time.now)
+        self._strangers.renew(host, self._context.now)
 
     @property
     def strangers(self) -> list[str]:
         """The senders that were refused lately, sorted. Some may have become members since."""
-        since = self._context.time.now - SYMPTOM_TIME
+        since = self._context.now - SYMPTOM_TIME
         return sorted(host for host, at in self._strangers.items() if at > since)
 
     def _note(self, kind: str, text: str) -> None:
-        if self._listener is not None and self._listener_calls.take(self._context.time.now):
+        if self._listener is not None and self._listener_calls.take(self._context.now):
             self._context.notify(self._listener, kind, text)

@@ -49,4 +49,4 @@ class EventFilter:
 
     def _may_compile(self, pattern: str) -> bool:
         # Events have no sender, so all share one budget. Words are free: no flood keeps them out.
-        return is_word(pattern) or self._budget.pay(as_bytes(pattern), "", self._context.time.now)
+        return is_word(pattern) or self._budget.pay(as_bytes(pattern), "", self._context.now)

@@ -66,7 +66,7 @@ class FetchSources:
 
     def failed(self, source: Address) -> None:
         """A member sent no valid answer."""
-        self._avoided_until.renew(source, self._context.time.now + AVOIDED_FOR)
+        self._avoided_until.renew(source, self._context.now + AVOIDED_FOR)
 
     def _sender_of_rumour(self, publisher: Peer) -> Peer:
         """Return the member that sent the last rumour about `publisher`, or else `publisher`."""
@@ -84,5 +84,5 @@ class FetchSources:
         return self._may_answer(peer), SERVICES_TAG in tags_of(peer.meta)
 
     def _may_answer(self, peer: Peer) -> bool:
-        now = self._context.time.now
+        now = self._context.now
         return self._avoided_until.get(peer.address, now) <= now

@@ -58,7 +58,7 @@ class Joins:
 
     def __post_init__(self) -> None:
         # A node that is not about to join would miss new events and queries for nothing.
-        self._echoes_until = self.context.time.now + (ECHO_TIME if self.is_meant_to_join else 0)
+        self._echoes_until = self.context.now + (ECHO_TIME if self.is_meant_to_join else 0)
         self._past_until = math.inf
         """Until when, in monotonic seconds, the events in answers to a join count as past."""
         self._answered_at = -math.inf
@@ -102,7 +102,7 @@ class Joins:
             met = frozenset(name for name in met if (peer := table.get(name)) and peer.is_present)
         if met:
             self.former_peers -= met
-            self._return_until = self.context.time.now + ECHO_TIME
+            self._return_until = self.context.now + ECHO_TIME
         return bool(met) or self.is_returning
 
     def answered_again(self, listed: Container[str]) -> None:
@@ -111,7 +111,7 @@ class Joins:
         If that lists this node, a partition may be healing, so its past events were missed here.
         """
         if self.memberlist.local.name in listed:
-            self._return_until = self.context.time.now + ECHO_TIME
+            self._return_until = self.context.now + ECHO_TIME
 
     def meets_other_cluster(self, listed: Collection[str], *, join: bool) -> bool:
         """Whether a node that `resume`s has got its first states from a cluster that is not its."""
@@ -130,7 +130,7 @@ class Joins:
     @property
     def is_returning(self) -> bool:
         """Whether the events that this node takes for past were meant for it."""
-        return self.reports_missed and self.context.time.now <= self._return_until
+        return self.reports_missed and self.context.now <= self._return_until
 
     def is_from_outage(self, ltime: int) -> bool:
         """Whether a gossiped event is older than this node's return, although a peer lacked it."""
@@ -138,7 +138,7 @@ class Joins:
 
     def expect_echoes(self) -> None:
         """This node was a member just now, so gossip may repeat what it has handled."""
-        self._echoes_until = self.context.time.now + ECHO_TIME
+        self._echoes_until = self.context.now + ECHO_TIME
 
     def replay_only_in(self, former_cluster: frozenset[str]) -> None:
         """Skip past events, unless the first state, or an answer to a join, has one of these.
@@ -157,7 +157,7 @@ class Joins:
     @property
     def ignores_gossip(self) -> bool:
         """Whether gossiped events and queries may be from before a restart."""
-        return self.cannot_tell_past_yet and self.context.time.now < self._echoes_until
+        return self.cannot_tell_past_yet and self.context.now < self._echoes_until
 
     @property
     def has_just_joined(self) -> bool:
@@ -169,7 +169,7 @@ class Joins:
         # A state lists digests of handled events, which a joining node takes for past. An event of
         # the last `PAST_WINDOW` is left out: it may have been sent after another member answered
         # that join, and the joining node must then deliver it.
-        return self.context.time.now - PAST_WINDOW
+        return self.context.now - PAST_WINDOW
 
     def ignores_past_events(self, *, join: bool) -> bool:
         """Whether the events in a peer's state are ignored; `join`: it belongs to a join.
@@ -179,7 +179,7 @@ class Joins:
 
         Call it once for each state: it also records the time of an answer.
         """
-        now = self.context.time.now
+        now = self.context.now
         is_joining_without_replay = self._running_by_replay[False] > 0
         is_first = not self.has_met
         is_answer = join or (is_first and is_joining_without_replay)

@@ -12,7 +12,16 @@ from weakref import WeakValueDictionary
 
 from serfd.base.bounded import BoundedMap
 from serfd.base.limits import MEMBERS_MAX
-from serfd.events import Member, MemberEventKind, Service, Status, Tags, Unattended, health_in
+from serfd.events import (
+    LIVING,
+    Member,
+    MemberEventKind,
+    Service,
+    Status,
+    Tags,
+    Unattended,
+    health_in,
+)
 from serfd.protocol.effects import Address
 from serfd.protocol.gossip.peer import Peer, State
 from serfd.protocol.wire.gomsgpack import as_bytes
@@ -160,7 +169,7 @@ class Members:
         """Return whether a failed member has this address, and no living one has taken it over."""
         if all(record.peer.address != address for record in self.failed.values()):
             return False
-        living = (record for record in self if record.status in (Status.ALIVE, Status.LEAVING))
+        living = (record for record in self if record.status in LIVING)
         return all(record.peer.address != address for record in living)
 
     def status_counts(self) -> Counter[Status]:
@@ -207,7 +216,7 @@ class Members:
         if record is None:
             return None
         announced = record.status is Status.LEAVING or peer.state is State.LEFT
-        if announced and record.status in (Status.ALIVE, Status.LEAVING):
+        if announced and record.status in LIVING:
             self._enter(record, Status.LEFT)
             record.left_at = now
             return record, MemberEventKind.LEAVE

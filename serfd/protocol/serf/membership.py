@@ -72,7 +72,7 @@ class Membership:
     def joined(self, peers: Sequence[Peer], *, is_news: bool) -> None:
         """Members are alive; without `is_news`, since before this node met the cluster."""
         members = self.members
-        now = self.context.time.now
+        now = self.context.now
         self.context.metrics.count("serf.member.join", len(peers))
         records: list[MemberRecord] = []
         for peer in peers:
@@ -97,7 +97,7 @@ class Membership:
 
     def gone(self, peer: Peer) -> None:
         """A member failed or left."""
-        change = self.members.gone(peer, self.context.time.now)
+        change = self.members.gone(peer, self.context.now)
         if change is None:
             return
         record, kind = change
@@ -120,7 +120,7 @@ class Membership:
         decision = self.members.leave_intent(
             intent.node,
             intent.ltime,
-            self.context.time.now,
+            self.context.now,
             own_leave=self.listener.is_leaving_or_left,
         )
         if decision.refute:
@@ -145,7 +145,7 @@ class Membership:
     def join_intent(self, intent: JoinIntent) -> bool:
         """A member announced that it joined. Return whether this is new."""
         self.clock.observe(intent.ltime)
-        return self.members.join_intent(intent.node, intent.ltime, self.context.time.now).spread
+        return self.members.join_intent(intent.node, intent.ltime, self.context.now).spread
 
     def send_join_intent(self) -> None:
         """Announce that this node has joined, unless it is leaving."""
@@ -182,7 +182,7 @@ class Membership:
     def reap(self) -> list[MemberRecord]:
         """Forget members that failed or left long ago, and return them."""
         reaped = self.members.reap(
-            self.context.time.now,
+            self.context.now,
             failed_after=self.config.reconnect_timeout,
             left_after=self.config.tombstone_timeout,
         )
@@ -237,7 +237,7 @@ class Membership:
     def _emit_event(self, event: MemberEvent) -> None:
         """Emit a change; what happens to many members in one moment becomes one event."""
         kind = event.kind
-        if self._coalescer.take(event, self.context.time.now):
+        if self._coalescer.take(event, self.context.now):
             due = self._coalescer.window.due
             assert due is not None
             self.context.timers.call_at(due, self._emit_coalesced)

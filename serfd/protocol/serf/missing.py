@@ -102,7 +102,6 @@ class MissingMembers:
     lacks_services: Callable[[str], bool]
 
     def __post_init__(self) -> None:
-        self._time = self.context.time
         mapping = self.context.sizes.mapping
         self.by_name: BoundedMap[str, Missing] = mapping("missing members", MISSING_MAX)
         self._leaves: BoundedMap[str, _Leave] = mapping("remembered leaves", LEAVES_MAX)
@@ -146,7 +145,7 @@ class MissingMembers:
 
         Pruned members are left out: an operator has said that they will not return.
         """
-        now = self._time.now
+        now = self.context.now
         return {name: now - leave.at for name, leave in self._leaves.items() if not leave.is_pruned}
 
     # What the membership reports.
@@ -171,9 +170,11 @@ class MissingMembers:
         member = replace(self._last_seen(record), status=Status.FAILED)
         self._earlier_services.pop(peer.name, None)
         if record.status is Status.FAILED or member.unattended:
-            self._add(Missing(member, peer.meta, ltime, self._time.now, joined_at=record.joined_at))
+            self._add(
+                Missing(member, peer.meta, ltime, self.context.now, joined_at=record.joined_at)
+            )
         else:
-            self._note_leave(peer.name, ltime, self._time.now)
+            self._note_leave(peer.name, ltime, self.context.now)
 
     def member_forgotten(self, record: MemberRecord) -> None:
         """Serf no longer lists a member: its time is over, or it was pruned."""
@@ -182,7 +183,7 @@ class MissingMembers:
         if record.status is Status.FAILED:
             self._give_up(record.peer.name)
         elif record.status is Status.LEAVING:
-            self._note_leave(record.peer.name, self._next_ltime_of(record), self._time.now)
+            self._note_leave(record.peer.name, self._next_ltime_of(record), self.context.now)
 
     def member_pruned(self, name: str) -> None:
         if name in self._leaves:
@@ -194,7 +195,7 @@ class MissingMembers:
         record = self.members.failed.get(name)
         # An earlier intent is from a previous life. No honest clock gets beyond `LEAP_MAX`.
         if name in self.by_name and self.by_name[name].ltime <= ltime <= LEAP_MAX:
-            self._note_leave(name, ltime, self._time.now)
+            self._note_leave(name, ltime, self.context.now)
         elif record is not None and not prune and record.status_ltime < ltime <= LEAP_MAX:
             # Serf's list will now show the member as left, which counts as a peer's list does.
             self.left_elsewhere(name, ltime)
@@ -223,7 +224,7 @@ class MissingMembers:
         # A peer that has seen the member go, but has missed its leave intent, still has the time of
         # the intent before. That is one less than the time of the absence.
         if ltime + 1 >= missing.ltime:
-            self._note_leave(name, missing.ltime, self._time.now)
+            self._note_leave(name, missing.ltime, self.context.now)
 
     def failed_since_reboot(self, left: Iterable[str], encoded: bytes) -> set[str]:
         """Return those of a peer's left members that have only rebooted, and then failed.
@@ -247,7 +248,7 @@ class MissingMembers:
 
     def reap(self) -> None:
         """Forget the missing members and the leaves that are older than the timeout."""
-        oldest = self._time.now - self.timeout
+        oldest = self.context.now - self.timeout
         for name in [name for name, missing in self.by_name.items() if missing.at < oldest]:
             self._give_up(name)
         for name in [name for name, leave in self._leaves.items() if leave.at < oldest]:
@@ -260,7 +261,7 @@ class MissingMembers:
 
     def encoded(self) -> bytes:
         """Return the missing members that this node is sure of, and the leaves; latest first."""
-        now = self._time.now
+        now = self.context.now
         labelled = self._names_that_keep_labels()
         missing = (
             _row(
@@ -339,7 +340,7 @@ class MissingMembers:
         # Leaves come first, so that `_is_news` refuses the absences that they have ended.
         for count, leave in enumerate(left, 1):
             if name := self._name_in(leave):
-                self._note_leave(name, leave.ltime, self._time.now - leave.age)
+                self._note_leave(name, leave.ltime, self.context.now - leave.age)
             if not count % STEP_ROWS:
                 yield
         known = self.by_name.values() if missing else ()
@@ -377,7 +378,7 @@ class MissingMembers:
             return row.ltime > held.ltime
         # n3 fails in maintenance, and n1 stops. n3 returns without a join intent, ends its
         # maintenance and crashes. When n1 is back, only the age tells it that its tags are old.
-        return row.meta != held.meta and self._time.now - row.age > held.at
+        return row.meta != held.meta and self.context.now - row.age > held.at
 
     def _backdate(self, held: Missing, row: MemberRow) -> None:
         """Date an unattended member's absence back to the row's time, if that is earlier.
@@ -386,7 +387,7 @@ class MissingMembers:
         was paused notices the absence only when it wakes, or reads of it in a state that has waited
         in its socket. If it kept that date, it would alert late, or end other nodes' alerts.
         """
-        at = self._time.now - row.age
+        at = self.context.now - row.age
         is_same = row.meta == held.meta and not row.is_presumed
         # The row must be about this absence: with the same tags, and dated after the last join that
         # this node saw. If it has only heard of the absence, it may have missed a later join, so
@@ -396,7 +397,7 @@ class MissingMembers:
         if record is not None and row.ltime == held.ltime:
             joined_at = record.joined_at
         if held.member.unattended and is_same and joined_at < at < held.at:
-            member = replace(held.member, since=self._time.date() - row.age)
+            member = replace(held.member, since=self.context.date() - row.age)
             self.by_name[member.name] = held._replace(member=member, at=at)
             self.version += 1
 
@@ -415,7 +416,7 @@ class MissingMembers:
             and instance.name
             and is_printable(instance.id + instance.name + instance.address)
         )
-        since = self._time.date() - row.age
+        since = self.context.date() - row.age
         tags = tags_of(row.meta)
         member = Member(
             name,
@@ -429,7 +430,7 @@ class MissingMembers:
             services,
             unattended_of(tags, row.meta),
         )
-        return Missing(member, row.meta, row.ltime, self._time.now - row.age, row.is_presumed)
+        return Missing(member, row.meta, row.ltime, self.context.now - row.age, row.is_presumed)
 
     def _last_seen(self, record: MemberRecord) -> Member:
         """Return a member with its instances, even if they were not fetched since its return.

@@ -138,7 +138,7 @@ class NameConflicts:
 
     def seen(self, held: Peer, rumour: Alive) -> None:
         """Two addresses claim one name: log it, at most once in `LOG_INTERVAL`."""
-        now = self.context.time.now
+        now = self.context.now
         if now - self._logged_at.get(held.name, -inf) < LOG_INTERVAL:
             return
         self._logged_at.renew(held.name, now)

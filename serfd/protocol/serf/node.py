@@ -24,7 +24,6 @@ from serfd.protocol.serf.node_view import NodeView
 from serfd.protocol.serf.query_sender import UserAsker
 from serfd.protocol.serf.query_values import QueryParams, check_name
 from serfd.protocol.serf.serf_layer import SerfLayer
-from serfd.protocol.timers import Time
 from serfd.protocol.wire.sealing import Keyring
 from serfd.protocol.wire.swim_messages import name_fault
 
@@ -52,20 +51,20 @@ class Node(NodeView):
         """`addr`: the advertised IP address in 4 or 16 bytes; `port`: its port.
 
         `tags` replace the tags of the configuration if given. `remembered`: the lines of the
-        snapshot file, None if the node keeps no snapshot. `epoch`: see `Time`. Raises
+        snapshot file, None if the node keeps no snapshot. `epoch`: see `Context`. Raises
         CommandError if the name or the tags are too long to be announced.
         """
         if (fault := name_fault(name)) is not None:
             raise CommandError(f"This node cannot be announced: {fault}")
         self.metrics = Metrics() if metrics is None else metrics
         self._context = context = Context(
-            time=Time(now, epoch),
+            now=now,
+            epoch=epoch,
             rng=rng,
             nonce=nonce,
             metrics=self.metrics,
             log=logging.getLogger("serfd.serf" + log_suffix),
         )
-        self._time = context.time
         self._effects = context.effects
         self._timers = context.timers
         self.layer = self._layer = layer = SerfLayer(
@@ -79,6 +78,7 @@ class Node(NodeView):
             remembered=remembered,
             log_suffix=log_suffix,
         )
+        self._gossip_context = layer.gossip_context
         self.memberlist = layer.memberlist
         self._members = layer.members
         self._notify_changed: Callable[[], None] | None = None
@@ -90,42 +90,42 @@ class Node(NodeView):
 
     def clock_read(self, now: float, date: float) -> None:
         """The wall clock shows `date`, in seconds since 1970. Only `Member.since` depends on it."""
-        self._time.epoch = date - now
+        self._context.epoch = self._gossip_context.epoch = date - now
 
     def packet_received(self, now: float, data: bytes, source: Address) -> None:
         """A datagram arrived. Whatever a peer sends, this does not raise."""
-        self._time.now = now
+        self._set_time(now)
         self.memberlist.packet_received(data, source)
 
     def packet_unsent(self, now: float, to: Address) -> None:
         """The operating system refused to send a datagram to this address."""
-        self._time.now = now
+        self._set_time(now)
         self.memberlist.prober.unsent(to)
 
     def stream_opened(self, now: float, peer: Address) -> StreamId:
         """A peer connected. Return the number that identifies the stream from now on."""
-        self._time.now = now
+        self._set_time(now)
         return self.memberlist.stream_opened(peer)
 
     def stream_received(self, now: float, stream: StreamId, data: bytes) -> None:
-        self._time.now = now
+        self._set_time(now)
         self.memberlist.exchanges.received(stream, data)
 
     def stream_closed(self, now: float, stream: StreamId, error: str | None) -> None:
         """A stream ended or could not be opened; `error` says why."""
-        self._time.now = now
+        self._set_time(now)
         self.memberlist.exchanges.closed(stream, error)
 
     def stopping(self, now: float) -> None:
         """The process is about to end on purpose."""
-        self._time.now = now
+        self._set_time(now)
         self.memberlist.heartbeats.stop()
         # The messages of leases that were held back to share a packet are sent now.
         self.memberlist.votes.send_bundles()
 
     def wake(self, now: float) -> None:
         """Time passed."""
-        self._time.now = now
+        self._set_time(now)
         self.memberlist.wake()
         self._timers.call_due(now)
 
@@ -133,7 +133,7 @@ class Node(NodeView):
 
     def call(self, now: float, method: Callable[[], None]) -> Command[None]:
         """Run a component's method as an input. It ends at once, and may raise CommandError."""
-        self._time.now = now
+        self._set_time(now)
         command: Command[None] = Command("call")
         result = None
         try:
@@ -147,12 +147,12 @@ class Node(NodeView):
         self, now: float, addresses: Sequence[Address], *, replay: bool = False
     ) -> Command[Joined]:
         """Exchange state with each address. With `replay`, recent user events are emitted."""
-        self._time.now = now
+        self._set_time(now)
         return self.layer.joins.start(addresses, replay=replay)
 
     def move(self, now: float, addr: bytes) -> Command[None]:
         """Advertise another IP address, because the old one no longer leads to this node."""
-        self._time.now = now
+        self._set_time(now)
         command: Command[None] = Command("move")
         if self.stage is Stage.ALIVE:
             self.memberlist.move(addr)
@@ -162,7 +162,7 @@ class Node(NodeView):
     def leave(self, now: float) -> Command[None]:
         """Leave the cluster, and give other members time to pass that on (spec/serf 6.3)."""
         layer = self.layer
-        self._time.now = now
+        self._set_time(now)
         command: Command[None] = Command("leave")
         if self.stage is Stage.ALIVE:
             layer.search.stop()
@@ -178,7 +178,7 @@ class Node(NodeView):
 
     def force_leave(self, now: float, name: str, *, prune: bool = False) -> Command[None]:
         """Declare that a failed member has left; with `prune`, also forget it (spec/serf 6.4)."""
-        self._time.now = now
+        self._set_time(now)
         command: Command[None] = Command(f"force-leave {name}")
         self.layer.finish_after_broadcast(command, error="timed out broadcasting node removal")
         has_others = self.memberlist.table.anyone_else
@@ -192,7 +192,7 @@ class Node(NodeView):
         self, now: float, tags: Mapping[str, str], *, delete: Sequence[str] = ()
     ) -> Command[None]:
         """Delete tags, then set others, and announce the change."""
-        self._time.now = now
+        self._set_time(now)
         command: Command[None] = Command("tags")
         try:
             self.layer.tags.replace(self.tags_after(tags, delete=delete))
@@ -217,14 +217,14 @@ class Node(NodeView):
         With `coalesce`, a later event of the same name may replace it. `sent` gets the event's
         Lamport time, by a `Notify`.
         """
-        self._time.now = now
+        self._set_time(now)
         return self.layer.event_sender.send(name, payload, coalesce=coalesce, sent=sent)
 
     def query(
         self, now: float, name: str, payload: bytes, params: QueryParams
     ) -> Command[QueryDone]:
         """Ask all members. `Answer` brings each answer, `Finish` the outcome."""
-        self._time.now = now
+        self._set_time(now)
         command: Command[QueryDone] = Command(f"query {name}")
         try:
             check_name(name, payload)
@@ -238,12 +238,12 @@ class Node(NodeView):
 
         Return whether a query has ended; then there is no `Finish`.
         """
-        self._time.now = now
+        self._set_time(now)
         return self.layer.query_sender.forget(command)
 
     def respond(self, now: float, query: Query, payload: bytes) -> Command[None]:
         """Answer a query, once and before its deadline."""
-        self._time.now = now
+        self._set_time(now)
         command: Command[None] = Command(f"respond to {query.name}")
         result = None
         try:
@@ -259,12 +259,12 @@ class Node(NodeView):
 
         `key` is base64. Changes are made one after the other.
         """
-        self._time.now = now
+        self._set_time(now)
         return self.layer.keyring_queries.change(query, key)
 
     def keyring_saved(self, now: float, error: str | None) -> None:
         """The oldest unfinished `SaveKeyring` was carried out; `error`: why it failed, or None."""
-        self._time.now = now
+        self._set_time(now)
         self.layer.keyring_queries.saved(error)
 
     # Outputs.
@@ -344,11 +344,14 @@ class Node(NodeView):
         """Return figures under Serf's names, and some more (spec/serf 17)."""
         return self.layer.stats.report(self.trust, is_isolated=self.layer.trust_rule.is_isolated)
 
+    def _set_time(self, now: float) -> None:
+        self._context.now = self._gossip_context.now = now
+
     def _reap(self) -> None:
         """Forget members that are gone for long; look for those that failed."""
         self._context.call_later(REAP_INTERVAL, self._reap)
         self.layer.stats.measure()
-        self._members.expire_leave_intents(self._time.now)
+        self._members.expire_leave_intents(self._context.now)
         self.layer.missing.reap()
         # A failed member may only be cut off, so the search for it goes on after it is forgotten.
         for record in self.layer.membership.reap():

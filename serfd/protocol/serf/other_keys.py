@@ -36,18 +36,18 @@ class OtherKeys:
     def recent(self) -> str:
         """The member of the last such stream, unless that was long ago."""
         at, name = self._last
-        return name if self.context.time.now - at < RECENT else ""
+        return name if self.context.now - at < RECENT else ""
 
     def stream_undecryptable(self, at: Address) -> None:
         """No key decrypted a stream. `at`: the peer; if it connected, its port may be any."""
-        if not self._looks.take(self.context.time.now):
+        if not self._looks.take(self.context.now):
             return
         others = (record.peer for record in self.members if record.peer.name != self.own_name)
         there = [peer for peer in others if peer.address.host == at.host]
         if there:
             self.streams += 1
             name = next((peer.name for peer in there if peer.address == at), there[0].name)
-            self._last = self.context.time.now, name
+            self._last = self.context.now, name
             self.context.log.warn_limited(
                 "other keys",
                 "%s at %s and this node have no key in common: see docs/operate/encryption.md",

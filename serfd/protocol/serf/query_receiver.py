@@ -132,7 +132,7 @@ class QueryReceiver:
         if not self._is_meant(message, asker):
             return True
         timeout = min(message.timeout_ns / 1e9, QUERY_TIMEOUT_MAX)
-        query = HeardQuery(message, self.context.time.now + timeout)
+        query = HeardQuery(message, self.context.now + timeout)
         self._repeatable[message.ltime, message.id] = query
         if message.flags & WANTS_ACK:
             self._send(query, encode(query.acknowledgement(self.own_name)))
@@ -171,7 +171,7 @@ class QueryReceiver:
             raise CommandError("response already sent")
         asked = heard.message
         is_internal = asked.name.startswith(INTERNAL)
-        if is_internal and not self._internal_rates.of(asked.addr).take(self.context.time.now):
+        if is_internal and not self._internal_rates.of(asked.addr).take(self.context.now):
             raise CommandError("too many answers to one address")
         heard.answered = True
         heard.repeated = 0  # Requests that came before the answer could not repeat it.
@@ -207,7 +207,7 @@ class QueryReceiver:
                 self.own_name,
                 self.own_tags.tags,
                 may_compile=lambda pattern: self.compile_budget.pay(
-                    pattern, asker, self.context.time.now
+                    pattern, asker, self.context.now
                 ),
             )
         except WireError as error:
@@ -250,7 +250,7 @@ class QueryReceiver:
         to = socket_address(message.addr, message.port)
         asker = self.members.get(message.source_node)
         is_stranger = asker is None or asker.peer.address != to
-        if is_stranger and not self._stranger_rate.take(self.context.time.now):
+        if is_stranger and not self._stranger_rate.take(self.context.now):
             self.context.log.warn_limited(
                 "stranger",
                 "Not answering query %s of %s: %s is not its address as a member",
@@ -268,7 +268,7 @@ class QueryReceiver:
         if not message.relay_factor or len(self.members) < message.relay_factor + 1:
             return
         relays = min(message.relay_factor, RELAYS_MAX)
-        if not self._relay_rates.of(to).take(self.context.time.now, relays):
+        if not self._relay_rates.of(to).take(self.context.now, relays):
             self.context.log.warn_limited(
                 "relays", "Too many answers to relay to %s", shown(message.source_node)
             )

@@ -171,7 +171,7 @@ class Search:
 
         After True, further answers to this round of pings are ignored.
         """
-        now = self._context.time.now
+        now = self._context.now
         places = self._with_addresses([name])
         joins, again_at = self._fruitless_joins.get(name, (0, now))
         if not places or now < again_at:

@@ -89,7 +89,7 @@ class SerfLayer:
         self.notify_rejoin_failed: Callable[[], None] | None = None
         """Is called, by a `Notify`, when no member from before the restart has answered."""
         self.tags = OwnTags(tags, protocol=config.protocol)
-        self.members = Members(name, date=context.time.date)
+        self.members = Members(name, date=context.date)
         self.signs = ProblemSigns(context, self.members)
         broadcast_timeout = max(config.broadcast_timeout, BROADCAST_TIMEOUT_MIN)
         self.round_trips = None
@@ -100,8 +100,9 @@ class SerfLayer:
             self.snapshot = SnapshotWriter(
                 context, remembered, own_name=name, rejoin_after_leave=config.rejoin_after_leave
             )
+        self.gossip_context = context.for_layer(logging.getLogger("serfd.memberlist" + log_suffix))
         self.memberlist = build_memberlist(
-            context.for_layer(logging.getLogger("serfd.memberlist" + log_suffix)),
+            self.gossip_context,
             config,
             name=name,
             addr=addr,

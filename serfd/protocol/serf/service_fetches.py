@@ -119,7 +119,7 @@ class ServiceFetches:
         # easier to reach than the others, so it goes first, and the tries begin anew at once.
         want.publishers = {publisher.name: publisher} | want.publishers
         want.tries = 0
-        self._next_tries.set(digest, self.context.time.now)
+        self._next_tries.set(digest, self.context.now)
         self._schedule()
 
     def cancel(self, digest: bytes, name: str) -> None:
@@ -139,7 +139,7 @@ class ServiceFetches:
                 # A new object, so that the end of a fetch that still hangs does not count.
                 self._wants[digest] = _Want(tried.publishers)
                 publishers += tried.publishers
-                self._next_tries.set(digest, self.context.time.now)
+                self._next_tries.set(digest, self.context.now)
         self._schedule()
         return publishers
 
@@ -153,7 +153,7 @@ class ServiceFetches:
 
     def _due(self) -> None:
         """Stop waiting for the tries that are overdue, and start a fetch if one is due."""
-        now = self.context.time.now
+        now = self.context.now
         while (tried := self._awaited_tries.pop_due(now)) is not None:
             overdue_at = self._overdue_at(tried)
             if overdue_at > now:  # the link has become slower
@@ -176,11 +176,11 @@ class ServiceFetches:
         overdue_at = self._awaited_tries.earliest
         due = min(self._next_start(), inf if overdue_at is None else overdue_at)
         if due < inf:
-            self.context.timers.call_at(max(self.context.time.now, due), self._due)
+            self.context.timers.call_at(max(self.context.now, due), self._due)
 
     def _start(self) -> None:
         """Start a fetch. Its first digest decides who is asked; the others ride along."""
-        now = self.context.time.now
+        now = self.context.now
         config = self.config
         batch: dict[bytes, _Want] = {}
         while len(batch) < BATCH and (digest := self._next_tries.pop_due(now)):
@@ -232,7 +232,7 @@ class ServiceFetches:
 
     def _conclude(self, tried: _Try, found: dict[bytes, bytes] | None, *, is_acked: bool) -> None:
         """Take what a try has brought in time, and plan the next try for the rest."""
-        now = self.context.time.now
+        now = self.context.now
         wanted_before = len(self._wants)
         for position, (digest, want) in enumerate(tried.batch.items()):
             # It was cancelled, has arrived or was started over while this try ran.
@@ -265,7 +265,7 @@ class ServiceFetches:
             self._next_tries.cancel(digest)
         else:
             # The catalog is full, and asking again soon would not help.
-            self._next_tries.set(digest, self.context.time.now + PAUSE_MAX)
+            self._next_tries.set(digest, self.context.now + PAUSE_MAX)
 
     def _read(
         self, source: Address, fetch: Fetch, bases: Mapping[bytes, bytes]
@@ -290,4 +290,4 @@ class ServiceFetches:
             pause = self._while_spreading.pause(want.tries)
         else:
             pause = self._when_overdue.pause(want.tries - PUBLISHER_AFTER)
-        self._next_tries.set(digest, self.context.time.now + pause)
+        self._next_tries.set(digest, self.context.now + pause)

@@ -121,7 +121,7 @@ class Services:
 
     def fetch_problem(self) -> NodeProblem | None:
         """Return a problem if a member's definitions have been lacking for `PAUSE_MAX` seconds."""
-        since = self.context.time.now - PAUSE_MAX
+        since = self.context.now - PAUSE_MAX
         names = sorted(name for name, began in self._wait_began_at.items() if began <= since)
         if not names or self._store.is_full:  # a full catalog is a problem of its own
             return None
@@ -244,7 +244,7 @@ class Services:
 
     def _waits_overdue(self) -> None:
         """Warn of each member whose definitions are overdue, and schedule its `_review`."""
-        now = self.context.time.now
+        now = self.context.now
         while (name := self._wait_deadlines.pop_due(now)) is not None:
             # A slow link earns more time. It is added only now, when it may have been measured.
             deadline = self._wait_began_at[name] + WAIT_MAX + self.fetches.allowance(name)
@@ -280,7 +280,7 @@ class Services:
 
     def _begin_wait(self, name: str) -> None:
         """Wait for a member's definitions; `_waits_overdue` allows more time on a slow link."""
-        now = self._wait_began_at[name] = self.context.time.now
+        now = self._wait_began_at[name] = self.context.now
         self._wait_deadlines.set(name, now + WAIT_MAX)
         self._set_timer()
 

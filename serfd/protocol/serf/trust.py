@@ -170,7 +170,7 @@ class TrustRule:
             return
         if self.is_isolated:
             if self._isolated_since is None:
-                self._isolated_since = self.context.time.now
+                self._isolated_since = self.context.now
             if not self.context.timers.is_set(self.log_change):
                 self.context.log.warning(
                     "Isolated: no other member is alive; looking for %d",
@@ -180,7 +180,7 @@ class TrustRule:
             return
         if self._isolated_since is not None:
             self.context.log.info(
-                "No longer isolated, after %.0f s", self.context.time.now - self._isolated_since
+                "No longer isolated, after %.0f s", self.context.now - self._isolated_since
             )
             self._isolated_since = None
             self.context.timers.cancel_call(self.log_change)

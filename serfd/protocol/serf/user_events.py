@@ -300,7 +300,7 @@ class EventReceiver:
         is_due = (
             self._pass_on_exchanges_left and not self._memberlist.state_requests.wants_new_partner
         )
-        if is_due and self._passes.take(self._context.time.now):
+        if is_due and self._passes.take(self._context.now):
             self._pass_on_exchanges_left -= 1
             self._memberlist.state_requests.ask_any_soon(with_another=True)
 
@@ -314,7 +314,7 @@ class EventReceiver:
         if not self._members_asked:
             self._asked_up_to = self._order.newest
         self._context.call_later(ASKED_WAIT, self._missing_overdue)
-        if self._ask_rate.take(self._context.time.now):
+        if self._ask_rate.take(self._context.now):
             self._members_asked += 1
             # In a burst, the other members forget the event within a second.
             self._memberlist.state_requests.ask_any(is_urgent=True)
@@ -326,7 +326,7 @@ class EventReceiver:
         self._log_dropped()
         self._context.effects.extend(map(Emit, self._coalescer.flush()))
         while self._coalescing_digests:
-            self.handled.add(self._coalescing_digests.popleft(), at=self._context.time.now)
+            self.handled.add(self._coalescing_digests.popleft(), at=self._context.now)
 
     def _log_dropped(self) -> None:
         dropped = self._coalescer.dropped
@@ -383,8 +383,8 @@ class EventReceiver:
                 continue
             if event.envelope and not self.event_filter.admits(event, digest):
                 # It counts as handled, so that no replay runs it after the tags have changed.
-                self.handled.add(digest, at=self._context.time.now)
-            elif self._coalescer.take(event, self._context.time.now):
+                self.handled.add(digest, at=self._context.now)
+            elif self._coalescer.take(event, self._context.now):
                 self._coalescing_digests.append(digest)
                 due = self._coalescer.window.due
                 assert due is not None
@@ -395,7 +395,7 @@ class EventReceiver:
                 # that arrives in one must still not overtake an earlier deploy.
                 if is_fetched and self._coalescer.holds_older(event):
                     self._emit_coalesced()
-                self.handled.add(digest, at=self._context.time.now)
+                self.handled.add(digest, at=self._context.now)
                 self._context.effects.append(Emit(event))
         self._watch_missing()
 

@@ -48,7 +48,7 @@ def test_a_ping_is_awaited_for_its_lifetime_and_then_makes_way_for_new_ones():
     probing, voting = pings_of(acks, "probes", heard), pings_of(acks, "ballots", heard, limit=99)
     sent = [probing.open("without a lifetime")]
     for second in range(10):
-        context.time.now += 1
+        context.now += 1
         sent.append(voting.open(second, lifetime=2))
     for seq in sent:
         acks.received(Ack(seq))

@@ -6,9 +6,9 @@ from collections.abc import Callable
 import pytest
 
 from serfd.base.limits import EVENT_LINES_BURST, EVENT_LINES_RATE
-from serfd.protocol.context import Log
-from serfd.protocol.timers import Time
+from serfd.protocol.context import Context, Log
 from serfd.protocol.wire.serf_messages import Relay, SerfMessage
+from tests.contexts import new_context
 from tests.one_node import OneNode
 from tests.protocol.serf.messages import query
 
@@ -34,21 +34,21 @@ def test_a_flood_is_one_line_a_second(flood: str, caplog: pytest.LogCaptureFixtu
     assert max(map(len, lines)) < 1000
 
 
-def serf_log() -> tuple[Log, Time]:
-    time = Time(0.0)
-    return Log(logging.getLogger("test"), time), time
+def serf_log() -> tuple[Log, Context]:
+    context = new_context(log="test")
+    return context.log, context
 
 
 @pytest.mark.parametrize("level", ["WARNING", "ERROR"])
 def test_lines_of_different_kinds_do_not_displace_each_other(
     level: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    log, time = serf_log()
+    log, context = serf_log()
     limited = log.warn_limited if level == "WARNING" else log.error_limited
     for _ in range(2):
         limited("a", "line of %s", "a")
         limited("b", "line of %s", "b")
-    time.now = 1.0
+    context.now = 1.0
     limited("a", "line of %s", "a")
     found = [(record.levelname, record.getMessage()) for record in caplog.records]
     assert found == [
@@ -63,14 +63,14 @@ def test_a_mass_join_is_logged_completely_and_endless_changes_are_not(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO)
-    log, time = serf_log()
+    log, context = serf_log()
     for number in range(int(EVENT_LINES_BURST) + 100):
         log.member("join", "EventMemberJoin: m%d", number)
         log.member("failed", "EventMemberFailed: m%d", number)
     assert caplog.text.count("EventMemberJoin") == EVENT_LINES_BURST
     assert caplog.text.count("EventMemberFailed") == EVENT_LINES_BURST
     caplog.clear()
-    time.now = 10.0
+    context.now = 10.0
     for number in range(1000):
         log.member("join", "EventMemberJoin: m%d", number)
     assert caplog.text.count("EventMemberJoin") == 10 * EVENT_LINES_RATE

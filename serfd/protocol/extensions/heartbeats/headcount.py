@@ -49,7 +49,7 @@ class Headcount:
 
     def take(self, *, since: float, again_after: float) -> None:
         """Begin a headcount, unless one has begun since then and is at most `again_after` old."""
-        now = self.context.time.now
+        now = self.context.now
         if self._began_at >= max(since, now - again_after):
             return
         self._pings.close_all()

@@ -122,7 +122,7 @@ class Heartbeats:
     @property
     def is_flapping(self) -> bool:
         """Whether this node lacks watchers because they refuse one that fails so often."""
-        return len(self.watchers) < WATCHERS_MIN and self.context.time.now < self._refused_until
+        return len(self.watchers) < WATCHERS_MIN and self.context.now < self._refused_until
 
     @property
     def fallback(self) -> str:
@@ -162,7 +162,7 @@ class Heartbeats:
 
     def offered(self, peer: Peer, offer: Offer) -> None:
         """A member is able to watch this node, or refuses to."""
-        now = self.context.time.now
+        now = self.context.now
         volunteer = self._volunteers.get(peer)
         invited_at = self._invited.pop(peer, None)
         # Nobody has asked for this offer, or its invitation was forgotten.
@@ -220,7 +220,7 @@ class Heartbeats:
         # The offer answers a request, so it measures the round trip. The shortest one counts,
         # because the first request may have been lost.
         if volunteer.unanswered_requests:
-            took = self.context.time.now - volunteer.first_asked_at
+            took = self.context.now - volunteer.first_asked_at
             self._must_choose |= took < volunteer.round_trip - ROUND_TRIP_NOISE / 2
             volunteer.round_trip = min(volunteer.round_trip, took)
         self._must_choose |= volunteer.zone != offer.zone
@@ -244,7 +244,7 @@ class Heartbeats:
         for peer in [peer for peer in self._volunteers if not peer.is_present]:
             self._failed[peer] = None
             self._drop(peer)
-        is_wave = self.context.time.now < self.losses.wave_at + WAVE_PAUSE * self.fail_after
+        is_wave = self.context.now < self.losses.wave_at + WAVE_PAUSE * self.fail_after
         if is_wave and len(self.watchers) == WATCHERS:
             # All survivors would invite at once, while they are busiest and many invited are dead.
             self._table_version = -1  # to look again at the next heartbeat
@@ -311,7 +311,7 @@ class Heartbeats:
     def _ask_for_offer(self, volunteer: _Volunteer) -> None:
         """Ask a volunteer to renew its offer, in a heartbeat or in a reminder."""
         if not volunteer.unanswered_requests:
-            volunteer.first_asked_at = self.context.time.now
+            volunteer.first_asked_at = self.context.now
         volunteer.unanswered_requests += 1
         if volunteer.encoded_heartbeat:
             beat = self._heartbeat(volunteer.peer, wants_offer=True)
@@ -367,7 +367,7 @@ class Heartbeats:
         peer, _ = self._failed.popitem(last=False)
         if peer.is_present:
             self._send_invitation(peer)
-        elif peer.state is State.DEAD and self.context.time.now < peer.changed_at + CALL_TIME:
+        elif peer.state is State.DEAD and self.context.now < peer.changed_at + CALL_TIME:
             # It goes to the back of the queue. The call is a farewell, which asks for nothing.
             self._failed[peer] = None
             self._watch_sender.send(_FAREWELL, peer)
@@ -383,5 +383,5 @@ class Heartbeats:
 
     def _send_invitation(self, peer: Peer) -> None:
         if peer not in self._volunteers:
-            self._invited.renew(peer, self.context.time.now)
+            self._invited.renew(peer, self.context.now)
             self._watch_sender.send(_INVITATION, peer)

@@ -37,7 +37,7 @@ class Losses:
 
     def failed(self, name: str) -> None:
         """Count a failure here, because a member that keeps crashing cannot count its own."""
-        failures = [*self._failures.get(name, ()), self._context.time.now]
+        failures = [*self._failures.get(name, ()), self._context.now]
         self._failures.renew(name, failures[-FLAPS:])
 
     def flapping_for(self, name: str) -> float:
@@ -46,7 +46,7 @@ class Losses:
         if len(failures) < FLAPS:
             return 0.0
         # Only the last `FLAPS` failures are kept. It flaps until the first of them is too old.
-        return max(0.0, failures[0] + FLAP_TIME - self._context.time.now)
+        return max(0.0, failures[0] + FLAP_TIME - self._context.now)
 
     def lost(self, peer: Peer) -> bool:
         """A member is suspected or has failed. Return whether that is news, and part of a wave."""
@@ -55,11 +55,11 @@ class Losses:
         if lost_at.get(peer.name) == peer.changed_at:
             return False
         lost_at.renew(peer.name, peer.changed_at)
-        since = self._context.time.now - self._wave_time
+        since = self._context.now - self._wave_time
         while lost_at and next(iter(lost_at.values())) < since:
             lost_at.popitem(last=False)
         share = math.floor(WAVE_SHARE * self._table.present)
         if len(lost_at) < min(max(WAVE_MIN, share), WAVE_MAX):
             return False
-        self.wave_at = self._context.time.now
+        self.wave_at = self._context.now
         return True

@@ -56,7 +56,7 @@ class Recap:
         """
         self._failed.renew(peer, None)
         if is_wave:
-            now = self.context.time.now
+            now = self.context.now
             self._due_by = min(self._due_by, now + WAIT_MAX)
             # This moves the timer if it is set already, so each failure postpones the recap.
             self.context.timers.call_at(min(now + QUIET, self._due_by), self._due)
@@ -64,7 +64,7 @@ class Recap:
     def _due(self) -> None:
         """Repeat the verdicts that still stand."""
         own = self.table.local.name
-        since = self.context.time.now - AGE_MAX
+        since = self.context.now - AGE_MAX
         verdicts = [
             encode(Dead(peer.incarnation, peer.name, own))
             for peer in self._failed

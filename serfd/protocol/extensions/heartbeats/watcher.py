@@ -130,7 +130,7 @@ class Watcher:
         A node that is short of CPU time sends neither pings nor inquiries until it has caught up.
         """
         monitor = self._monitors[name]
-        now = self.context.time.now
+        now = self.context.now
         if not monitor.peer.is_present or now > monitor.pings_until:
             self._stop_pinging(monitor)
             return
@@ -156,7 +156,7 @@ class Watcher:
 
         If this node does not monitor that member yet, it becomes a deputy and begins to ping it.
         """
-        now = self.context.time.now
+        now = self.context.now
         fail_after = inquiry.fail_after_ms / 1000
         monitor = self._monitors.get(inquiry.node)
         peer = self.table.get(inquiry.node)
@@ -181,7 +181,7 @@ class Watcher:
         The member is declared failed once both nodes have pinged it in vain for long enough.
         """
         monitor = self._monitors.get(silence.node)
-        now = self.context.time.now
+        now = self.context.now
         if monitor is None or not monitor.peer.is_present:
             return
         evidence = monitor.current_evidence(now)
@@ -217,7 +217,7 @@ class Watcher:
         """
         if not self.losses.lost(lost):
             return False
-        now = self.context.time.now
+        now = self.context.now
         reserve = MonitorRole.RESERVE
         for monitor in self._monitors.values():
             if not monitor.may_accuse and monitor.role is reserve and monitor.peer.is_present:
@@ -235,7 +235,7 @@ class Watcher:
         """Start to monitor a member: as a reserve, or as a watcher if it knows another watcher."""
         if monitor.role is MonitorRole.RESERVE:
             self._monitors[monitor.peer.name] = monitor
-            monitor.kept_until = self.context.time.now + RESERVE_TIME * monitor.fail_after
+            monitor.kept_until = self.context.now + RESERVE_TIME * monitor.fail_after
             self._stop_pinging(monitor)
             return
         names = [name for name in (beat.second, beat.third) if name]
@@ -251,7 +251,7 @@ class Watcher:
             self._await_heartbeat(monitor)
 
     def _await_heartbeat(self, monitor: Monitor) -> None:
-        monitor.heard_at = now = self.context.time.now
+        monitor.heard_at = now = self.context.now
         monitor.pings_until = now + GIVE_UP * monitor.fail_after
         self._set_timer(monitor, now + OVERDUE * monitor.fail_after)
 
@@ -264,7 +264,7 @@ class Watcher:
 
     def _inquire(self, monitor: Monitor, evidence: Evidence) -> None:
         """Ask other nodes whether they hear the silent member, if an inquiry is due."""
-        silent = (self.context.time.now - evidence.since) / monitor.fail_after
+        silent = (self.context.now - evidence.since) / monitor.fail_after
         asked = dict.fromkeys(monitor.other_watchers)
         seq = self.acks.new_seq()
         if silent >= INQUIRY_AFTER:
@@ -299,7 +299,7 @@ class Watcher:
         return self.context.rng.sample(others, min(missing, len(others)))
 
     def _acked(self, monitor: Monitor, _: Ack) -> None:
-        monitor.heard_at = now = self.context.time.now
+        monitor.heard_at = now = self.context.now
         # The member lives, but its heartbeats are missing, so a watcher pings again later. The ack
         # does not extend `pings_until`: without heartbeats, the monitoring ends in time.
         if monitor.role is MonitorRole.WATCHER:
@@ -313,7 +313,7 @@ class Watcher:
     def _stop_pinging(self, monitor: Monitor) -> None:
         """Stop pinging the member, and forget it as soon as `monitor.kept_until` has passed."""
         # A watcher's `kept_until` is -inf, so it forgets the member at once.
-        if self.context.time.now >= monitor.kept_until:
+        if self.context.now >= monitor.kept_until:
             self._end_monitoring(monitor.peer.name)
             return
         self._pings.close(monitor.ping_seq)

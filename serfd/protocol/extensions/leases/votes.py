@@ -80,7 +80,7 @@ class Votes:
 
     def __post_init__(self) -> None:
         self._room = self.message_max - _FIELD_OVERHEAD
-        self.voter = Voter(self.table.local.name, self.context.time.now)
+        self.voter = Voter(self.table.local.name, self.context.now)
         self.context.sizes.add("leases", self.voter, KEYS_MAX)
         self._single_pings = self.acks.open_pings("ballots", ASKED_MAX, self._acked)
         self._bundle_pings = self.acks.open_pings("bundles of ballots", BUNDLES_MAX, self._acked)
@@ -97,7 +97,7 @@ class Votes:
 
     def ask(self, voters: Iterable[str], ballot: Ballot, voted: Voted) -> None:
         """Send a ballot once; a `Notify` calls `voted` for each vote that arrives."""
-        ballot = self.voter.vetted(self.context.time.now, ballot)
+        ballot = self.voter.vetted(self.context.now, ballot)
         encoded = b""
         for name in voters:
             peer = self.table.get(name) or self.find_member(name)
@@ -132,7 +132,7 @@ class Votes:
 
     def member_left(self, name: str) -> None:
         """Stop waiting for the restart of a member that has left, or was forced to leave."""
-        self._tell_own_leases(self.voter.end_restart_waits(self.context.time.now, name))
+        self._tell_own_leases(self.voter.end_restart_waits(self.context.now, name))
 
     def stop(self, now: float) -> Memory:
         """Stop voting, and return the voter's memory, to which no request can be added now."""
@@ -149,7 +149,7 @@ class Votes:
         if self._is_stopped:
             return None
         try:
-            vote, news = self.voter.vote(self.context.time.now, member.name, ballot)
+            vote, news = self.voter.vote(self.context.now, member.name, ballot)
         except TableFullError as error:
             self.symptoms.drop("ballot", member.address, error)
             return None
