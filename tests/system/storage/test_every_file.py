@@ -303,10 +303,12 @@ NO_STORED_FILES = (
     "serfd/testing/",
     "serfd/plugin_host/loading/dry_run.py",
     "serfd/system/storage/state_file.py",
+    "serfd/agent/running_node.py",
+    "serfd/hooks/_bundled.py",
     "serfd/plugin_host/dead_letters/old_failures.py",
 )
-"""Code that writes for people, tests or `--check`, the class that others store through, and a
-reader of former formats."""
+"""Code that writes for people, tests or `--check`, the class that others store through with its
+two factories, and a reader of former formats."""
 
 
 class Provider:
@@ -443,7 +445,7 @@ def opens_for_writing(call):
         modes = [*arguments, *(ast.unparse(it.value) for it in call.keywords if it.arg == "mode")]
         is_system_file = arguments and arguments[0].startswith(("'/proc/", "descriptor"))
         return not is_system_file and any(re.fullmatch("'[wax][b+]*'", it) for it in modes)
-    writers = "StateFile|LastResults|LineFile|write_atomically|write_text|write_bytes"
+    writers = "StateFile|state_file|LastResults|LineFile|write_atomically|write_text|write_bytes"
     return bool(re.fullmatch(rf"(.*\.)?({writers})|sqlite3\.connect", name))
 
 
@@ -453,7 +455,7 @@ def test_each_place_that_writes_a_file_is_entered():
         name
         for path in (*ROOT.glob("serfd/**/*.py"), *ROOT.glob("plugins/**/*.py"))
         if not (name := str(path.relative_to(ROOT))).startswith(NO_STORED_FILES)
-        and re.search(r"File\(|Results\(|write_|open\(|sqlite3", source := path.read_text())
+        and re.search(r"[Ff]ile\(|Results\(|write_|open\(|sqlite3", source := path.read_text())
         for node in ast.walk(ast.parse(source))
         if isinstance(node, ast.Call) and opens_for_writing(node)
     )
