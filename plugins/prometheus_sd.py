@@ -58,25 +58,25 @@ class Plugin(FilePlugin):
         """A tag with the member's own port, or several separated by commas."""
 
     def __init__(self, agent: Agent, settings: Settings) -> None:
-        self._living: frozenset[tuple[bytes, int]] = frozenset()
-        """The addresses of the living members, whether or not the settings select them."""
+        self._living: Mapping[str, str] = {}
+        """The names of the living members by their addresses, whether selected or not."""
         super().__init__(agent, settings)
         watch = agent.watch(is_alive, self._living_changed, trusted=False)
-        self._living = _addresses(watch.members)
+        self._living = _names_by_address(watch.members)
 
     def renderer(self, settings: Settings) -> "Targets":
         agent = self.agent
         return Targets(settings, agent.logger, lambda: agent.catalog, lambda: self._living)
 
     def _living_changed(self, watch: Watch) -> None:
-        living = _addresses(watch.members)
+        living = _names_by_address(watch.members)
         if living != self._living:
             self._living = living
             self.file.changed()
 
 
-def _addresses(members: Sequence[Member]) -> frozenset[tuple[bytes, int]]:
-    return frozenset((member.addr, member.port) for member in members)
+def _names_by_address(members: Sequence[Member]) -> dict[str, str]:
+    return {member.address: member.name for member in members}
 
 
 @dataclass(eq=False, repr=False)
@@ -86,7 +86,7 @@ class Targets:
     settings: Plugin.Settings
     log: logging.Logger
     catalog: Callable[[], Catalog] = Catalog
-    living: Callable[[], frozenset[tuple[bytes, int]]] = frozenset
+    living: Callable[[], Mapping[str, str]] = dict
 
     def __post_init__(self) -> None:
         self._warned_of: set[str] = set()
@@ -96,11 +96,12 @@ class Targets:
         groups: list[Mapping[str, object]] = []
         left_out: dict[str, str] = {}
         # A dead host whose address has passed to another would be scraped, and seem to be up.
+        # While this node distrusts its list, `members` may have one as failed that is back itself.
         living = self.living()
         members = [
             member
             for member in members
-            if is_alive(member) or (member.addr, member.port) not in living
+            if is_alive(member) or living.get(member.address, member.name) == member.name
         ]
         if self.settings.port is None and not self.settings.port_tag:
             instances = self.catalog().instances(members, self.settings.service)
