@@ -10,8 +10,6 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from msgspec import Struct
-
 from serfd.protocol.effects import Address
 from serfd.system.http.exchange import Exchange, Url, encode_request, merged, tls_context
 
@@ -83,13 +81,14 @@ class Connection(Protocol):
     def close(self) -> None: ...
 
 
-class HttpPost(Struct, eq=False):
+class HttpPost:
     """One request, to be run in a thread."""
 
-    _connection: Connection
-    _path: str
-    _headers: dict[str, str]
-    _has_connected: bool = False
+    def __init__(self, connection: Connection, path: str, headers: dict[str, str]) -> None:
+        self._connection = connection
+        self._path = path
+        self._headers = headers
+        self._has_connected = False
 
     def run(self, body: bytes, headers: Mapping[str, str] = {}) -> HttpReply:
         """Make the request and block until the answer; an error is a reply without a status."""

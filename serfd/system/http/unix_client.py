@@ -3,7 +3,6 @@
 from typing import Any
 
 import h11
-from msgspec import Struct
 from twisted.internet.error import ConnectError
 from twisted.internet.protocol import ClientCreator
 
@@ -43,13 +42,14 @@ class UnixHttp:
         return response
 
 
-class StreamedResponse(Struct, eq=False):
+class StreamedResponse:
     """A response whose body is still arriving. Read it without a pause, and then close it."""
 
-    _stream: Stream
-    _connection: h11.Connection
-    status: int = 0
-    """The HTTP status."""
+    def __init__(self, stream: Stream, connection: h11.Connection) -> None:
+        self._stream = stream
+        self._connection = connection
+        self.status = 0
+        """The HTTP status."""
 
     async def read_headers(self) -> None:
         """For `UnixHttp`: wait for the status of the final response."""

@@ -64,3 +64,9 @@ def test_only_a_plugin_that_posts_imports_this_module() -> None:
         "assert 'serfd.system.http.client' in sys.modules\n"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_post_does_not_show_the_secrets_of_its_address():
+    post = HttpTarget("http://user:password@127.0.0.1/hooks/TOKEN").post(1)
+    assert "TOKEN" not in repr(post.run)
+    assert "Basic" not in repr(post.run)
