@@ -32,7 +32,8 @@ def main(size: int) -> None:
                 result = ProcessResult(0, b"", b"", False, Seconds(1))
                 return agent.sleep(1).addCallback(lambda _: result)
 
-            super().__init__(agent, settings, run=program)
+            agent.run = program
+            super().__init__(agent, settings)
             self.agent = agent
 
     with SerfCluster(size, services={"web": {"port": 80}}) as cluster:

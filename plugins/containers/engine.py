@@ -8,6 +8,7 @@ import re
 import signal
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
+from dataclasses import InitVar, dataclass
 from datetime import datetime
 from ipaddress import ip_address, ip_interface, ip_network
 from itertools import chain
@@ -160,13 +161,16 @@ class Container(NamedTuple):
         return "com.docker.swarm.task.id" in self.labels
 
 
+@dataclass(eq=False, repr=False)
 class Engine:
     """A client of one engine's socket. Its methods raise EngineError if a request fails."""
 
-    def __init__(self, reactor: Any, socket: str, timeout: float) -> None:
-        self._reactor = reactor
-        self._http = UnixHttp(reactor, socket)
-        self._timeout = timeout
+    reactor: Any
+    socket: InitVar[str]
+    timeout: float
+
+    def __post_init__(self, socket: str) -> None:
+        self._http = UnixHttp(self.reactor, socket)
         self.is_podman = False
         self._first_marks: BoundedMap[str, tuple[float, bool]] = BoundedMap(SURVEYED_MAX)
         """By container, the start of its run, and `StoppedByUser` when first seen running."""
@@ -358,9 +362,9 @@ class Engine:
 
         try:
             running = defer.Deferred.fromCoroutine(request())
-            return await running.addTimeout(self._timeout, self._reactor)
+            return await running.addTimeout(self.timeout, self.reactor)
         except defer.TimeoutError:
-            raise EngineError(f"no response within {self._timeout:g} s") from None
+            raise EngineError(f"no response within {self.timeout:g} s") from None
         except OSError as error:
             raise EngineError(error.strerror or str(error)) from None
 

@@ -10,6 +10,7 @@ Times are on the reactor's clock unless stated otherwise.
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 
@@ -49,15 +50,17 @@ _WITHOUT_EFFECT = (
 """The prefixes of the actions in events that change nothing in a container's details."""
 
 
+@dataclass(eq=False, repr=False)
 class Follower:
     """Tracks an engine's containers, and calls `changed` whenever it may have news.
 
     News is a change of a container, or that the engine has stopped or resumed answering.
     """
 
-    def __init__(self, agent: Agent, changed: Callable[[], None]) -> None:
-        self._agent = agent
-        self._changed = changed
+    agent: Agent
+    changed: Callable[[], None]
+
+    def __post_init__(self) -> None:
         self.containers: Mapping[str, Container] = {}
         """The latest details of the running containers, by id."""
         self.has_compared = False
@@ -71,7 +74,7 @@ class Follower:
         """Why the engine does not answer; empty while it does."""
         self._watched_pids: Mapping[str, int] = {}
         """Only of the containers that offer an instance, by container id."""
-        self._exits = Exits(agent.reactor, self._exited)
+        self._exits = Exits(self.agent.reactor, self._exited)
         self._listed: Mapping[str, Listed] = {}
         """The engine's latest list of running containers, by id; `containers` has their details."""
         self._stale_ids: set[str] = set()
@@ -130,7 +133,7 @@ class Follower:
 
     @property
     def _now(self) -> float:
-        return float(self._agent.reactor.seconds())
+        return float(self.agent.reactor.seconds())
 
     async def _stay_connected(self, engine: Engine, interval: float) -> None:
         failures = 0
@@ -144,12 +147,12 @@ class Follower:
                 self.signs.note_lost_connection()
                 if str(error) != self.outage:
                     self.outage = str(error)
-                    self._changed()
+                    self.changed()
             except Exception as error:  # noqa: BLE001 - the instances must not go stale unnoticed
-                self._agent.logger.error("a comparison failed", extra={"details": Failure()})
-                self._agent.failed(repr(error))
+                self.agent.logger.error("a comparison failed", extra={"details": Failure()})
+                self.agent.failed(repr(error))
             failures = 1 if self._now - began > RETRY.longest else failures + 1
-            await self._agent.sleep(RETRY.pause(failures))
+            await self.agent.sleep(RETRY.pause(failures))
 
     async def _follow_events(self, engine: Engine, interval: float) -> None:
         """Keep the containers up to date with the engine, until it ends its stream of events."""
@@ -162,7 +165,7 @@ class Follower:
             # activation, that request may wait and be answered by the restarted engine.
             if not (outcome and outcome.check(CancelledError)):
                 self.signs.note_lost_connection()
-                self._changed()
+                self.changed()
             self._wake()
 
         # The streams are not awaited, because some versions of Podman begin them only with an
@@ -203,7 +206,7 @@ class Follower:
                         self.outage = ""
                         self.signs.is_docker_lost = False
                         self.signs.unconfirmed_stops -= signalled
-                    self._changed()
+                    self.changed()
                     await self._await_list(engine, awaited)
                 elif due := [
                     identity for identity, at in self._look_times.items() if at[0] <= self._now
@@ -217,7 +220,7 @@ class Follower:
                     await self._survey(engine)
                 elif self.ended.to_read_when_idle:
                     await self._read_ended(engine, min(self.ended.to_read_when_idle))
-                    self._changed()
+                    self.changed()
                 elif await self._stays_quiet(self._poll_at(engine)):
                     await engine.ping()
             failure = ended[0]
@@ -232,7 +235,7 @@ class Follower:
     async def _recall_stops(self, engine: Engine) -> None:
         """Ask the engine for the stops of containers that began while serfd was not connected."""
         now = self._now
-        wall_time = self._agent.wall_clock()
+        wall_time = self.agent.wall_clock()
         events: list[EngineEvent] = []
         self.signs.awaits_past_events = True
         with suppress(EngineError):
@@ -257,12 +260,12 @@ class Follower:
         self.signs.note(event)
         # With Podman, a second `cleanup` shows that the container was stopped and did not crash.
         if action == "cleanup" and container in self.ended.containers:
-            self._changed()
+            self.changed()
         if action == "kill" and signal:
             self._signals.sent(container, self.containers.get(container), signal, self._now)
             if container in self.stopping():
                 self.signs.unconfirmed_stops.add(container)
-                self._changed()
+                self.changed()
         elif action == "start":
             self._signals.started(container, self._now)
         if action in ("start", "unpause"):
@@ -299,7 +302,7 @@ class Follower:
             compare_at = self._now + 1 / COMPARISONS_MAX
         wait = min([compare_at, poll_at, *(at[0] for at in self._look_times.values())]) - self._now
         self._idle_wait = Deferred()
-        timer = Timer(self._agent.reactor, partial(self._idle_wait.callback, wait >= PING_INTERVAL))
+        timer = Timer(self.agent.reactor, partial(self._idle_wait.callback, wait >= PING_INTERVAL))
         timer.set(min(wait, PING_INTERVAL))
         try:
             return await self._idle_wait
@@ -326,7 +329,7 @@ class Follower:
                 self.containers = {
                     identity: known[identity] for identity in known if identity != container
                 }
-                self._changed()
+                self.changed()
         self._compare_again(container)
 
     async def _inspect(self, engine: Engine, container: str) -> Container | None:
@@ -347,7 +350,7 @@ class Follower:
             self.ended.surveyed(await engine.not_running())
         except EngineError as error:
             await engine.ping()  # raises if the whole engine is at fault
-            self._agent.logger.warning("cannot list the containers that have ended: %s", error)
+            self.agent.logger.warning("cannot list the containers that have ended: %s", error)
 
     async def _read_ended(self, engine: Engine, container: str) -> None:
         try:
@@ -377,7 +380,7 @@ class Follower:
     async def _compare(self, engine: Engine) -> None:
         """Read the engine's list, and the details of the containers that have changed."""
         listed = await self._list(engine)
-        self._agent.metrics.count("comparisons")
+        self.agent.metrics.count("comparisons")
         changed = {
             identity for identity in listed if listed[identity] != self._listed.get(identity)
         }
@@ -390,7 +393,7 @@ class Follower:
                 if known.id not in found:
                     self.ended.left_the_list(known)
             self.containers = dict(found)
-            self._changed()
+            self.changed()
         self._unreadable = {
             identity: why for identity, why in self._unreadable.items() if identity in listed
         }
@@ -419,7 +422,7 @@ class Follower:
         # Publish the running containers before the ended ones are read, which may take long.
         if self.has_compared and self.ended.to_read_next:
             self.containers = found
-            self._changed()
+            self.changed()
         for container in sorted(self.ended.to_read_next):
             await self._read_ended(engine, container)
         self.containers = found

@@ -183,27 +183,28 @@ class Plugin:
     @hookimpl
     def start(self) -> None:
         """Listen. Raises ConfigError if the address is not available."""
+        agent = self._agent
         settings = self._settings
         recursors = None
         if settings.recursors:
-            recursors = Recursors(self._agent, self._agent.reactor, recursor_addresses(settings))
-            self._agent.at_stop(recursors.close)
+            recursors = Recursors(agent, agent.reactor, recursor_addresses(settings))
+            agent.at_stop(recursors.close)
         self._responder = Responder(
-            self._agent,
+            agent,
             rules(settings),
             options(settings),
             is_sorted=settings.sort == "rtt",
             fails_if_isolated=settings.when_isolated == "fail",
-            rng=self._agent.random,
+            rng=agent.random,
             recursors=recursors,
         )
         allowed = networks("allow", settings.allow)
         recursive = networks("allow_recursion", settings.allow_recursion)
         self.server = Server(
-            self._agent, self._responder, allowed, recursive if settings.recursors else ()
+            agent, self._responder, allowed, recursive if settings.recursors else ()
         )
         address = self.server.listen(settings.listen)
-        self._agent.logger.info("answering queries for %s at %s", settings.domain, address)
+        agent.logger.info("answering queries for %s at %s", settings.domain, address)
 
 
 # Settings as the other modules need them.

@@ -5,6 +5,7 @@ this module caches the result.
 """
 
 from collections.abc import Sequence
+from dataclasses import KW_ONLY, InitVar, dataclass
 from random import Random
 from typing import NamedTuple
 
@@ -55,29 +56,25 @@ NETWORK = SizeLimits(512, 1232)
 TCP = SizeLimits(MESSAGE_SIZE_MAX, MESSAGE_SIZE_MAX)
 
 
+@dataclass(eq=False, repr=False)
 class Responder:
     """Answers queries. It looks at the members only when they have changed."""
 
-    def __init__(
-        self,
-        agent: Agent,
-        rules: Rules,
-        options: Options,
-        *,
-        is_sorted: bool,
-        fails_if_isolated: bool,
-        rng: Random,
-        recursors: Recursors | None = None,
-    ) -> None:
-        """With `is_sorted`, the nearest members come first; otherwise their order is random."""
-        self._agent = agent
-        self._is_sorted = is_sorted
-        self._fails_if_isolated = fails_if_isolated
-        self._rng = rng
+    agent: Agent
+    rules: InitVar[Rules]
+    options: InitVar[Options]
+    _: KW_ONLY
+    is_sorted: bool
+    """If set, the nearest members come first; otherwise their order is random."""
+    fails_if_isolated: bool
+    rng: Random
+    recursors: InitVar[Recursors | None] = None
+
+    def __post_init__(self, rules: Rules, options: Options, recursors: Recursors | None) -> None:
         self._renewed_at = self._expires_at = 0.0
-        alive = agent.watch(Selection(statuses=[Status.ALIVE]), self._changed, trusted=False)
-        agent.on_trust_change(lambda _: self._clear_cache())
-        self._zone = Zone(agent, alive, rules)
+        alive = self.agent.watch(Selection(statuses=[Status.ALIVE]), self._changed, trusted=False)
+        self.agent.on_trust_change(lambda _: self._clear_cache())
+        self._zone = Zone(self.agent, alive, rules)
         self._records = Records(
             self._zone, options, serial=lambda: alive.version, order=self._choose_and_order
         )
@@ -102,7 +99,7 @@ class Responder:
 
         `may_recurse` says whether recursors may be asked for this client. Their answer comes later.
         """
-        now = self._agent.reactor.seconds()
+        now = self.agent.reactor.seconds()
         if now >= self._expires_at:
             self._renewed_at = now
             self._expires_at = now + ORDER_TIME_MAX
@@ -116,7 +113,7 @@ class Responder:
             if request is None:
                 return b""
             if isinstance(request, Refusal):
-                self._agent.metrics.count(request.code.name.lower())
+                self.agent.metrics.count(request.code.name.lower())
                 return refuse(query, *request)
             size = limits.of(request)
             found = self._find_locally(request)
@@ -127,17 +124,17 @@ class Responder:
             answer = self._answer(request, found, size, may_recurse=recursion is not None)
             self._make_room(len(query) + answer.size)
             self._answers[key] = answer
-        self._agent.metrics.count(answer.outcome)
+        self.agent.metrics.count(answer.outcome)
         # The second argument rotates the cached records, so that clients spread over the members.
-        return answer.encode(id_, 0.0 if self._is_sorted else self._rng.random())
+        return answer.encode(id_, 0.0 if self.is_sorted else self.rng.random())
 
     def _resolved(self, result: Found | Reply, id_: bytes, request: Request, size: int) -> bytes:
         if not isinstance(result, Found):
-            self._agent.metrics.count("forwarded")
+            self.agent.metrics.count("forwarded")
             return result.passed_on(id_, request, size)
         answer = self._answer(request, self._if_trusted(result), size, may_recurse=True)
-        self._agent.metrics.count(answer.outcome)
-        return answer.encode(id_, 0.0 if self._is_sorted else self._rng.random())
+        self.agent.metrics.count(answer.outcome)
+        return answer.encode(id_, 0.0 if self.is_sorted else self.rng.random())
 
     def _answer(self, request: Request, found: Found, size: int, *, may_recurse: bool) -> Answer:
         has_addresses = request.kind in ADDRESSES or request.kind == Kind.ANY
@@ -176,7 +173,7 @@ class Responder:
 
     def _if_trusted(self, found: Found) -> Found:
         """Return `found`, or SERVFAIL if the settings ask for that while the view is distrusted."""
-        if self._fails_if_isolated and not self._agent.trust and found.code != Code.REFUSED:
+        if self.fails_if_isolated and not self.agent.trust and found.code != Code.REFUSED:
             return SERVFAIL
         return found
 
@@ -208,11 +205,11 @@ class Responder:
             self._expires_at = min(self._expires_at, self._renewed_at + pause)
 
     def _choose_and_order(self, hosts: Sequence[Host]) -> Sequence[Host]:
-        chosen = self._rng.sample(hosts, min(len(hosts), HOSTS_MAX))
-        return sorted(chosen, key=self._round_trip) if self._is_sorted else chosen
+        chosen = self.rng.sample(hosts, min(len(hosts), HOSTS_MAX))
+        return sorted(chosen, key=self._round_trip) if self.is_sorted else chosen
 
     def _round_trip(self, host: Host) -> float:
-        if host.member.name == self._agent.name:
+        if host.member.name == self.agent.name:
             return 0.0
-        found = self._agent.rtt(host.member.name)
+        found = self.agent.rtt(host.member.name)
         return float("inf") if found is None else found

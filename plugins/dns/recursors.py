@@ -2,6 +2,7 @@
 
 from collections import OrderedDict
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
@@ -23,6 +24,7 @@ DEMOTION_TIME = 30.0
 """Seconds for which a recursor that was silent is asked last."""
 
 
+@dataclass(eq=False, repr=False)
 class Recursors:
     """Asks each question once, however many clients wait for it. It keeps no answers.
 
@@ -31,22 +33,25 @@ class Recursors:
     could begin it all again. So n1 fails that question for as long as n2 may still ask.
     """
 
-    def __init__(self, agent: Agent, reactor: Any, addresses: Sequence[Address]) -> None:
-        self._agent = agent
-        self._reactor = reactor
-        self._addresses = addresses
-        self._loop_tests = {address: LoopTest(agent, reactor, address) for address in addresses}
+    agent: Agent
+    reactor: Any
+    addresses: Sequence[Address]
+
+    def __post_init__(self) -> None:
+        self._loop_tests = {
+            address: LoopTest(self.agent, self.reactor, address) for address in self.addresses
+        }
         self._lookups: dict[Question, tuple[Lookup, list[Deferred[Reply | None]]]] = {}
         self._waiting_queries = 0
         self._failed_until: OrderedDict[Question, float] = OrderedDict()
         """The questions whose time was up lately, the oldest first."""
         self._demoted_until: dict[Address, float] = {}
         self._failures_in_a_row = 0
-        self._problem = ProblemSlot(agent.report_problem)
+        self._problem = ProblemSlot(self.agent.report_problem)
 
     def ask(self, question: Question) -> "Deferred[Reply | None]":
         """Return a recursor's answer; None if there is none."""
-        now = self._reactor.seconds()
+        now = self.reactor.seconds()
         while self._failed_until and next(iter(self._failed_until.values())) <= now:
             self._failed_until.popitem(last=False)
         has_come_back = any(
@@ -56,17 +61,17 @@ class Recursors:
             return succeed(None)
         is_new = question not in self._lookups
         if self._waiting_queries >= WAITING_MAX or (is_new and len(self._lookups) >= LOOKUPS_MAX):
-            self._agent.metrics.count("recursors_busy")
+            self.agent.metrics.count("recursors_busy")
             return succeed(None)
         if is_new:
-            order = sorted(self._addresses, key=self._is_demoted)
-            self._lookups[question] = Lookup(self._reactor, order, question, self._ended), []
+            order = sorted(self.addresses, key=self._is_demoted)
+            self._lookups[question] = Lookup(self.reactor, order, question, self._ended), []
         lookup, waiting = self._lookups[question]
         answered: Deferred[Reply | None] = Deferred()
         waiting.append(answered)
         self._waiting_queries += 1
         if is_new:
-            self._agent.metrics.count("lookups")
+            self.agent.metrics.count("lookups")
             lookup.start()
         return answered
 
@@ -79,11 +84,11 @@ class Recursors:
             self._answer(lookup)
 
     def _is_demoted(self, recursor: Address) -> bool:
-        is_silent = self._reactor.seconds() < self._demoted_until.get(recursor, 0.0)
+        is_silent = self.reactor.seconds() < self._demoted_until.get(recursor, 0.0)
         return is_silent or self._loop_tests[recursor].has_found_loop
 
     def _ended(self, lookup: Lookup) -> None:
-        now = self._reactor.seconds()
+        now = self.reactor.seconds()
         silent = [recursor for recursor, why in lookup.failures.items() if why == SILENT]
         if silent and lookup.reply is None:
             self._failed_until[lookup.question] = now + LOOKUP_TIME_MAX
@@ -98,14 +103,14 @@ class Recursors:
             self._failures_in_a_row = 0
             self._problem.set(None)
             return
-        self._agent.metrics.count("failed_lookups")
+        self.agent.metrics.count("failed_lookups")
         if Code.SERVFAIL.name in lookup.failures.values():
             return  # that recursor works; the fault is in the domain that was asked for
         self._failures_in_a_row += 1
         if self._failures_in_a_row == FAILURES_MAX:
             whys = ", ".join(f"{recursor}: {why}" for recursor, why in lookup.failures.items())
-            self._agent.logger.warning("no recursor answers (%s)", whys)
-            cause = f"{self._agent.plugin}: no recursor answers ({whys})"
+            self.agent.logger.warning("no recursor answers (%s)", whys)
+            cause = f"{self.agent.plugin}: no recursor answers ({whys})"
             remedy = "check that the servers in recursors run, and that this machine may ask them"
             self._problem.set(NodeProblem("recursor", cause, remedy))
 

@@ -8,9 +8,7 @@ from functools import partial
 from logging import ERROR, INFO
 from typing import Any
 
-from twisted.internet.defer import Deferred
-
-from serfd.hooks import Agent, ProcessResult, permission_hint
+from serfd.hooks import Agent, permission_hint
 
 from .history import OUTPUT_MAX, EndedRun, KeptRuns
 from .jobs import Job, job_file
@@ -18,9 +16,6 @@ from .lost_runs import LOST, LostRun
 from .outcomes import Outcomes
 from .run import Run, RunState
 from .timing import MARGIN
-
-StartProgram = Callable[..., Deferred[ProcessResult]]
-"""A function like `Agent.run`."""
 
 
 class Programs:
@@ -31,14 +26,10 @@ class Programs:
         agent: Agent,
         jobs: Mapping[str, Job],
         outcomes: Outcomes,
-        *,
-        start: StartProgram | None,
     ) -> None:
-        """`start`, if given, replaces `agent.run`."""
         self._agent = agent
         self._jobs = jobs
         self._outcomes = outcomes
-        self._start = start
         self.kept = KeptRuns(agent, agent.state_dir / "runs", outcomes.set_outputs)
         if any(outcomes[name].failure for name in jobs):
             agent.later(0, self.kept.list_failures)
@@ -78,11 +69,10 @@ class Programs:
         return ""
 
     async def _is_at_work(self, unit: str) -> bool:
-        start = self._start or self._agent.run
         # Unlike `start`, this command does not add the usual suffix to a name.
         argv = ["systemctl", "list-jobs", "--no-legend", "--", unit, f"{unit}.service"]
         with suppress(OSError):  # the job's own call of systemctl reports that
-            return bool((await start(argv, timeout=MARGIN)).stdout.strip())
+            return bool((await self._agent.run(argv, timeout=MARGIN)).stdout.strip())
         return False
 
     async def carry_out(self, run: Run) -> dict[str, Any]:
@@ -133,9 +123,11 @@ class Programs:
         self._outcomes.note_unit(run.name, unit)
         agent = self._agent
         timeout = run.job.timeout
-        start = self._start or partial(agent.run, pid_file=str(job_file(agent, run.name, "pid")))
+        pid_file = str(job_file(agent, run.name, "pid"))
         try:
-            result = await start(run.argv, timeout=timeout, output_max=OUTPUT_MAX)
+            result = await agent.run(
+                run.argv, timeout=timeout, output_max=OUTPUT_MAX, pid_file=pid_file
+            )
         except BlockingIOError:
             raise
         except (OSError, ValueError) as error:

@@ -8,6 +8,7 @@ here, and count too.
 
 import math
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
@@ -44,13 +45,16 @@ table inet {table} {{
 """
 
 
+@dataclass(eq=False, repr=False)
 class Linger:
     """One handover of one address. Whatever fails here is logged, and delays nothing further."""
 
-    def __init__(self, agent: Agent, name: str, ip: IPv4Address | IPv6Address) -> None:
-        self._agent = agent
-        self._name = name
-        self._ip = ip
+    agent: Agent
+    name: str
+    ip: IPv4Address | IPv6Address
+
+    def __post_init__(self) -> None:
+        ip = self.ip
         self._table = f"serfd_vip_{ip.packed.hex()}"
         source = f"[{ip}]" if ip.version == 6 else str(ip)
         self._open_sockets_filter = (
@@ -70,7 +74,7 @@ class Linger:
         has_address: Callable[[], bool],
     ) -> None:
         """Return when no connection is left, when the address has gone, or after `seconds`."""
-        agent = self._agent
+        agent = self.agent
         deadline = agent.reactor.seconds() + seconds
 
         def left() -> float:
@@ -78,16 +82,16 @@ class Linger:
 
         rules = _RULES.format(
             table=self._table,
-            version=self._ip.version,
-            ip=self._ip,
-            family="ip6" if self._ip.version == 6 else "ip",
+            version=self.ip.version,
+            ip=self.ip,
+            family="ip6" if self.ip.version == 6 else "ip",
             seconds=math.ceil(seconds) + 1,
         )
         try:
             await self._run(("nft", "-f", "-"), left(), stdin=rules)
             self._is_blocking = True
             if await self._has_connections(left()):
-                await run_command(agent, self._name, close_connections, left())
+                await run_command(agent, self.name, close_connections, left())
         except HolderError as error:
             self._failed(error)
         try:
@@ -98,7 +102,7 @@ class Linger:
             ):
                 if agent.reactor.seconds() >= deadline:
                     # While the address is still here, so that idle clients learn of it at once.
-                    agent.logger.warning("%s: resetting the connections that remain", self._name)
+                    agent.logger.warning("%s: resetting the connections that remain", self.name)
                     await self._end_connections()
                     return
                 await agent.sleep(LOOK_INTERVAL)
@@ -109,12 +113,12 @@ class Linger:
         """Accept connections again, when the address has gone. The next owner need not wait."""
         if self._is_blocking:
             argv = ("nft", "delete", "table", "inet", self._table)
-            _ = self._agent.run(argv, timeout=PROGRAM_TIME_MAX).addErrback(lambda _: None)
+            _ = self.agent.run(argv, timeout=PROGRAM_TIME_MAX).addErrback(lambda _: None)
 
     async def _has_connections(self, timeout: float) -> bool:
         """Whether a local or forwarded connection to the address is open. Raises HolderError."""
-        agent = self._agent
-        looking = agent.in_thread(conntrack.forwarded, self._ip).addTimeout(timeout, agent.reactor)
+        agent = self.agent
+        looking = agent.in_thread(conntrack.forwarded, self.ip).addTimeout(timeout, agent.reactor)
         _ = looking.addCallbacks(self._found, self._not_found)
         sockets = await self._run(("ss", *self._open_sockets_filter), timeout)
         await looking
@@ -122,9 +126,9 @@ class Linger:
 
     async def _end_connections(self) -> None:
         """Kill the local connections, and stop tracking forwarded ones. Raises HolderError."""
-        agent = self._agent
+        agent = self.agent
         # Their end will not pass here, so for days every later move would wait for them.
-        forgetting = agent.in_thread(conntrack.forget, self._ip, self._forwarded)
+        forgetting = agent.in_thread(conntrack.forget, self.ip, self._forwarded)
         _ = forgetting.addTimeout(PROGRAM_TIME_MAX, agent.reactor).addErrback(lambda _: None)
         await self._run(("ss", "--kill", *self._open_sockets_filter), PROGRAM_TIME_MAX)
         await forgetting
@@ -139,13 +143,13 @@ class Linger:
             self._failed(HolderError(f"cannot list forwarded connections: {failure.value!r}"))
 
     def _failed(self, error: HolderError) -> None:
-        self._agent.logger.error("%s: linger: %s", self._name, error)
-        self._agent.failed(f"{self._name}: linger: {error}")
+        self.agent.logger.error("%s: linger: %s", self.name, error)
+        self.agent.failed(f"{self.name}: linger: {error}")
 
     async def _run(self, argv: Sequence[str], timeout: float, stdin: str = "") -> bytes:
         """Return the end of a program's output. Raises HolderError."""
         try:
-            result = await self._agent.run(argv, stdin=stdin.encode(), timeout=timeout)
+            result = await self.agent.run(argv, stdin=stdin.encode(), timeout=timeout)
         except OSError as error:
             raise HolderError(f"{argv[0]}: {error.strerror}") from None
         if result.status or result.timed_out:

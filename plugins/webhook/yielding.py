@@ -7,6 +7,7 @@ address. So a reporter whose posts of problems keep failing yields too, and retr
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from types import NoneType
 
 from serfd.hooks import Agent, Topic
@@ -19,17 +20,19 @@ _REACHES = Topic("reaches", NoneType, bool)
 """Asks a member whether it can connect to the receiver now, and was not refused lately."""
 
 
+@dataclass(eq=False, repr=False)
 class Yielding:
     """Asks and answers whether a member can reach the receiver. Create it in `start`."""
 
-    def __init__(self, agent: Agent, poster: Poster) -> None:
-        self._agent = agent
-        self._poster = poster
+    agent: Agent
+    poster: Poster
+
+    def __post_init__(self) -> None:
         self.on_offer: Callable[[bool], object] = lambda _: None
         """Is called when this node has told a reporter that it can reach the receiver. The argument
         says whether it could not when it was last asked."""
         self._was_unanswered = False
-        agent.answer(_REACHES, self._answer)
+        self.agent.answer(_REACHES, self._answer)
 
     async def successor(self, members: Sequence[str]) -> str:
         """Return the first of these members that reaches the receiver, if this node does not.
@@ -38,25 +41,25 @@ class Yielding:
         """
         if not members or await self._gets_through():
             return ""
-        ask = self._agent.ask
-        timeout = CONNECT_TIME + answer_time(self._agent, members)
+        ask = self.agent.ask
+        timeout = CONNECT_TIME + answer_time(self.agent, members)
         questions = [(name, ask(name, _REACHES, None, timeout=timeout)) for name in members]
         for name, question in questions:
             if await question is True:
                 # This node will not retry now, so list its failure in `serfctl status` at once.
-                self._poster.report_unreachable()
+                self.poster.report_unreachable()
                 return name
         return ""
 
     async def _answer(self, member: str, _: None) -> bool:
         # A node that does not trust its list of members does not offer to take over.
-        if not self._agent.trust:
+        if not self.agent.trust:
             return False
         can_connect = await self._gets_through()
         if can_connect:
             self.on_offer(self._was_unanswered)
-        self._was_unanswered = not can_connect and self._poster.is_unanswered
+        self._was_unanswered = not can_connect and self.poster.is_unanswered
         return can_connect
 
     async def _gets_through(self) -> bool:
-        return not self._poster.keeps_failing_rounds and await self._poster.can_connect()
+        return not self.poster.keeps_failing_rounds and await self.poster.can_connect()

@@ -4,6 +4,7 @@ tests/golden/consul.json has the answers of a real Consul that these are compare
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import InitVar, dataclass
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -77,14 +78,17 @@ class ConsulSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The tag that holds the port of a member's service; without it the port is 0."""
 
 
+@dataclass(eq=False, repr=False)
 class Consul:
     """Answers the requests of Consul's clients."""
 
-    def __init__(self, agent: Agent, directory: Directory, settings: ConsulSettings) -> None:
-        self._agent = agent
-        self._directory = directory
+    agent: Agent
+    directory: Directory
+    settings: InitVar[ConsulSettings]
+
+    def __post_init__(self, settings: ConsulSettings) -> None:
         self._dc = settings.datacenter
-        directory.listings.topics_of = topics_of
+        self.directory.listings.topics_of = topics_of
 
     def routes(self) -> list[Route]:
         """Return the paths."""
@@ -132,25 +136,25 @@ class Consul:
     @property
     def _leader(self) -> str:
         """An address, which clients take as a sign that the cluster works."""
-        return f"{self._agent.me.address.rpartition(':')[0]}:{SERVER_PORT}"
+        return f"{self.agent.me.address.rpartition(':')[0]}:{SERVER_PORT}"
 
     def _me(self, call: Call) -> HttpAnswer:
-        me = self._agent.me
+        me = self.agent.me
         config = {
             "Datacenter": self._dc,
             "NodeName": me.name,
             "NodeID": encoding.node_id(me),
             "Server": False,
             "Version": VERSION,
-            "SerfdVersion": self._agent.version,
+            "SerfdVersion": self.agent.version,
         }
         return answer_json(
             {"Config": config, "Member": encoding.gossip_member(me), "Meta": encoding.node_meta(me)}
         )
 
     def _own_services(self, call: Call) -> HttpAnswer:
-        matches = filter_of(call, encoding.instance(self._agent.me, _EXAMPLE))
-        return answer_json(self._by_id(self._agent.me, matches))
+        matches = filter_of(call, encoding.instance(self.agent.me, _EXAMPLE))
+        return answer_json(self._by_id(self.agent.me, matches))
 
     def _own_service(self, call: Call) -> Response:
         """Return one instance of this node. A blocking query waits by a hash, not by an index."""
@@ -159,7 +163,7 @@ class Consul:
 
         def encode(member: Member) -> bytes:
             found = self._by_id(member).get(instance)
-            return json_of(found) if found and member.name == self._agent.name else b""
+            return json_of(found) if found and member.name == self.agent.name else b""
 
         def respond(body: bytes) -> HttpAnswer:
             if not body:
@@ -168,17 +172,17 @@ class Consul:
             return answer._replace(headers={**answer.headers, "X-Consul-ContentHash": _hash(body)})
 
         if not known:
-            return respond(encode(self._agent.me))
-        return self._directory.listings.answer(
+            return respond(encode(self.agent.me))
+        return self.directory.listings.answer(
             call.request.path,
-            partial(Listing, encode, b"".join, node=self._agent.name, needs_trust=False),
+            partial(Listing, encode, b"".join, node=self.agent.name, needs_trust=False),
             lambda listing: respond(listing.body),
             is_known=lambda listing: _hash(listing.body) == known,
             seconds=_wait_time(call),
         )
 
     def _own_health(self, call: Call) -> HttpAnswer:
-        me = self._agent.me
+        me = self.agent.me
         is_id = "/service/id/" in call.request.path
         found: list[Json] = [
             {
@@ -188,7 +192,7 @@ class Consul:
                 # node.
                 "Checks": encoding.node_checks(me)[1:] + encoding.service_checks(me, service),
             }
-            for service in self._agent.catalog.services_of(me)
+            for service in self.agent.catalog.services_of(me)
             if call.values[0] == (service.id if is_id else service.name)
         ]
         if not found:
@@ -205,12 +209,12 @@ class Consul:
         return Listing(lambda member: json_of(encoding.gossip_member(member)), needs_trust=False)
 
     def _nodes(self, call: Call) -> Listing:
-        matches = filter_of(call, encoding.node(self._agent.me, self._dc))
+        matches = filter_of(call, encoding.node(self.agent.me, self._dc))
         encode = _encoder(call, lambda member: filter(matches, [encoding.node(member, self._dc)]))
         return Listing(encode, has_remembered=True, topics=_tables(call, Table.NODES))
 
     def _node(self, call: Call) -> Listing:
-        matches = filter_of(call, encoding.instance(self._agent.me, _EXAMPLE))
+        matches = filter_of(call, encoding.instance(self.agent.me, _EXAMPLE))
         is_list = "/node-services/" in call.request.path
         missing = b'{"Node":null,"Services":null}' if is_list else b"null"
 
@@ -270,8 +274,7 @@ class Consul:
 
     def _by_id(self, member: Member, matches: Test = bool) -> Json:
         found = (
-            encoding.instance(member, service)
-            for service in self._agent.catalog.services_of(member)
+            encoding.instance(member, service) for service in self.agent.catalog.services_of(member)
         )
         return {instance["ID"]: instance for instance in filter(matches, found)}
 
@@ -279,13 +282,13 @@ class Consul:
         self, call: Call, entry: Callable[[Member, Service], Json]
     ) -> Callable[[Member], Iterable[Json]]:
         """Return a function that yields an entry for each wanted instance on a member."""
-        matches = filter_of(call, entry(self._agent.me, _EXAMPLE))
+        matches = filter_of(call, entry(self.agent.me, _EXAMPLE))
         name = "".join(call.values)
         tags = _folded(call.options.get("tag", ())) - {""}
         only_passing = call.option("passing", "false").lower() not in _FALSE
 
         def entries(member: Member) -> Iterable[Json]:
-            for service in self._agent.catalog.services_of(member, name):
+            for service in self.agent.catalog.services_of(member, name):
                 shown = _as_shown(Instance(member, service))
                 if only_passing and shown.health != "passing":
                     continue
@@ -301,13 +304,13 @@ class Consul:
 
         def topics() -> Collection[Table | str]:
             """In Consul, a service that does not exist has no index but those of the tables."""
-            members = self._directory.listings.members_with(name).values()
+            members = self.directory.listings.members_with(name).values()
             return (name,) if any(map(Catalog.LISTED, members)) else (name, *Table)
 
         return Listing(_encoder(call, entries), service=name, has_remembered=True, topics=topics)
 
     def _checks(self, call: Call, is_wanted: Test, *, service: str = "", node: str = "") -> Listing:
-        matches = filter_of(call, encoding.node_checks(self._agent.me)[0])
+        matches = filter_of(call, encoding.node_checks(self.agent.me)[0])
 
         def entries(member: Member) -> list[Json]:
             checks = encoding.node_checks(member)
@@ -337,11 +340,11 @@ class Consul:
         def respond(listing: Listing) -> HttpAnswer:
             body = listing.body
             if near:
-                names = self._directory.nearest(sorted(listing.parts), near)
+                names = self.directory.nearest(sorted(listing.parts), near)
                 body = listing.assemble([listing.parts[name] for name in names])
             return HttpAnswer(200, JSON, body, {**_HEADERS, "X-Consul-Index": str(listing.index)})
 
-        return self._directory.listings.answer(
+        return self.directory.listings.answer(
             # A request without options gets the same key as one with only `_COMMON`.
             (call.request.path, options.strip("[]")),
             partial(make, call),
@@ -353,9 +356,9 @@ class Consul:
     def _near(self, call: Call) -> str:
         near = call.option("near")
         if near == "_ip":
-            by_ip = self._directory.listings.watch.grouped(_ip)
-            return min(by_ip.get(call.request.peer.host, ()), default=self._agent.name)
-        return self._agent.name if near == "_agent" else near
+            by_ip = self.directory.listings.watch.grouped(_ip)
+            return min(by_ip.get(call.request.peer.host, ()), default=self.agent.name)
+        return self.agent.name if near == "_agent" else near
 
 
 def _encoder(call: Call, entries: Callable[[Member], Iterable[Any]]) -> Callable[[Member], bytes]:

@@ -4,12 +4,10 @@ The texts never quote a program's output, or an argument other than the version:
 """
 
 import shlex
-from collections.abc import Mapping
 
 from serfd.hooks import Withdrawal
 
 from ..history import KeptRuns
-from ..jobs import Job
 from .deploy_store import DeployStore
 from .records import EXPECTED, StoredDeploy
 from .steps import Step
@@ -33,11 +31,11 @@ def failure_text(
 
 
 def explain_withdrawal(
-    withdrawal: Withdrawal, me: str, store: DeployStore, jobs: Mapping[str, Job], kept: KeptRuns
+    withdrawal: Withdrawal, me: str, store: DeployStore, kept: KeptRuns
 ) -> Explanation:
     """Return the texts for the problem about a withdrawal that a deploy has left on this member."""
-    why = _why_withdrawn(withdrawal, me, store, jobs)
-    job = jobs.get(withdrawal.job)
+    why = _why_withdrawn(withdrawal, me, store)
+    job = store.jobs.get(withdrawal.job)
     if job is None:  # it has been removed from the settings
         return Explanation(why)
     wanted = store.wanted(job.service)
@@ -56,9 +54,7 @@ def explain_withdrawal(
     )
 
 
-def _why_withdrawn(
-    withdrawal: Withdrawal, me: str, store: DeployStore, jobs: Mapping[str, Job]
-) -> str:
+def _why_withdrawn(withdrawal: Withdrawal, me: str, store: DeployStore) -> str:
     """Return why the member `me` still has a withdrawal that a deploy has left behind."""
     # The withdrawal's own reason only says that the deploy has failed or was interrupted.
     record = store.get(withdrawal.run)
@@ -73,7 +69,7 @@ def _why_withdrawn(
     # clause already, so only the reason is kept.
     if why.endswith(" stays in maintenance"):
         why = why.rpartition("; ")[0]
-    job = jobs.get(record.job)
+    job = store.jobs.get(record.job)
     if is_catch_up and job and job.converge_retry:
         why += "; it is repeated until it succeeds"
     return failure_text(record, why, is_catch_up=is_catch_up, rollback=store.rollback_of(record))

@@ -4,8 +4,6 @@ n3 is down while n1 and n2 get version 2. It joins before its plugins start, so 
 place before it gossips. Otherwise n1 would send requests to version 1 until the plugin has started.
 """
 
-from collections.abc import Mapping
-
 from serfd.hooks import Agent
 
 from ..jobs import Job
@@ -14,12 +12,12 @@ from .deploy_store import DeployStore
 from .withdrawals import Withdrawals
 
 
-def hold_before_gossip(agent: Agent, jobs: Mapping[str, Job], store: DeployStore) -> None:
+def hold_before_gossip(agent: Agent, store: DeployStore) -> None:
     """Withdraw the services that may have missed a deploy; `CatchUp` ends these holds later."""
     if is_added_by_reload(agent, store):
         return
-    withdrawals = Withdrawals(agent, jobs)
-    for name, job in jobs.items():
+    withdrawals = Withdrawals(agent, store.jobs)
+    for name, job in store.jobs.items():
         has_service = store.installed(job.service).id or withdrawals.instances(job.service)
         if has_service and may_have_missed(agent, job, store, seconds_away=store.seconds_stopped):
             withdrawals.hold(name)

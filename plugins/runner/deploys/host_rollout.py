@@ -13,6 +13,7 @@ job's program, n2 would go on to install a version that may never pass its check
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
 
@@ -41,34 +42,29 @@ UNHEALTHY_MAX: Final = 3
 """The most members that an answer names because their instances have not stayed healthy."""
 
 
+@dataclass(eq=False, repr=False)
 class HostRollout:
     """One member's share of a rolling deploy.
 
     It waits for the member's turn, drains the service, runs the job, and puts the service back.
     """
 
-    def __init__(
-        self,
-        agent: Agent,
-        run: Run,
-        slot: RolloutSlot | SoloSlot,
-        withdrawals: Withdrawals,
-        reporter: Reporter,
-        outcomes: Outcomes,
-    ) -> None:
-        self.run = run
-        self._agent = agent
-        self._job = job = run.job
+    agent: Agent
+    run: Run
+    slot: RolloutSlot | SoloSlot
+    withdrawals: Withdrawals
+    reporter: Reporter
+    outcomes: Outcomes
+
+    def __post_init__(self) -> None:
+        agent = self.agent
+        self._job = job = self.run.job
         self._service = job.service
-        self._slot = slot
-        self._withdrawals = withdrawals
-        self._reporter = reporter
-        self._outcomes = outcomes
-        self._limits = time_limits(job, len(slot.roster))
+        self._limits = time_limits(job, len(self.slot.roster))
         self._began_at = agent.reactor.seconds()
         self._step = Step.WAITING
-        self._withdrawal = withdrawals.new(run.id, run.name)
-        self._left_before: Sequence[Withdrawal] = withdrawals.of(self._service)
+        self._withdrawal = self.withdrawals.new(self.run.id, self.run.name)
+        self._left_before: Sequence[Withdrawal] = self.withdrawals.of(self._service)
         """The withdrawals of the service that earlier deploys have left on this member."""
         # Without repairs, after a failure on n2, the deploy that brings the fix could never drain
         # n1, which has the only instance.
@@ -76,7 +72,7 @@ class HostRollout:
         needs_job = bool(self._left_before) or job.everywhere
         self._served_nothing = not any(instance.is_healthy for instance in own)
         self._is_repair = needs_job and self._served_nothing
-        self._is_too_early = reporter.is_ahead_of_others
+        self._is_too_early = self.reporter.is_ahead_of_others
         """Whether the members that are still at the previous deploy will refuse this one."""
         self._program_outcome: dict[str, Any] = {}
         """Empty until the program has ended."""
@@ -91,9 +87,9 @@ class HostRollout:
         self._stability = Stability(
             agent, self._service, self._finished, is_strict=bool(job.stable_for)
         )
-        self.is_catch_up = reporter.is_catch_up
+        self.is_catch_up = self.reporter.is_catch_up
         """Whether this member is making up for a deploy that it has missed, as `converge` asks."""
-        self._watches_stability = not reporter.is_catch_up
+        self._watches_stability = not self.reporter.is_catch_up
         self._said_at = 0.0
         self._deadline = Timer.in_plugin(agent, self._overdue)
         self._say_wait_timer = Timer.in_plugin(agent, lambda: self._say(self._awaited_text))
@@ -116,17 +112,17 @@ class HostRollout:
         `obstacle()` names an earlier program or unit for whose end this rollout waits, or is empty.
         """
         self._set_deadline()
-        self._reporter.write(self._step)
+        self.reporter.write(self._step)
         try:
             await self._unless_aborted(self._wait_and_drain(obstacle))
             self._enter(Step.RUNNING)
             self._take_over()
             # Store that this member's installed version is about to change. That comes before the
             # job starts, since a job that fails may change the member too.
-            self._reporter.install(is_complete=False)
+            self.reporter.install(is_complete=False)
             self._say("running the job")
             if self._job.converge:  # after a crash, the member must know that the job has run
-                await self._unless_aborted(self._reporter.stored())
+                await self._unless_aborted(self.reporter.stored())
             self._program_outcome = await programs.carry_out(self.run)
             # `abort` may have ended the rollout while the program ran. Then `_end` does nothing,
             # and the service is not returned.
@@ -167,7 +163,7 @@ class HostRollout:
         """
         # After the end as DONE, `abort` merely cancels the wait for `stable_for`.
         is_well = self._waits_out_stable_for and not (self._objection or self._stability.faults())
-        if is_well and self._stability.is_drained(self._agent.name):
+        if is_well and self._stability.is_drained(self.agent.name):
             self._end(Step.DONE)
         self.abort(why)
 
@@ -198,14 +194,14 @@ class HostRollout:
         if step is Step.RETURNING:
             # The instances have passed their checks, so the version counts as installed here even
             # if the deploy fails from now on.
-            self._reporter.install(is_complete=True)
+            self.reporter.install(is_complete=True)
         if not step.is_final:  # `_end` writes the last entry, with its reason
-            self._reporter.write(step)
+            self.reporter.write(step)
 
     def _set_deadline(self) -> None:
         seconds = self._limits.get(self._step, inf)
         if self._step is Step.WAITING:  # which may be entered again and again
-            seconds -= self._agent.reactor.seconds() - self._began_at
+            seconds -= self.agent.reactor.seconds() - self._began_at
         self._deadline.set(seconds)
 
     def _overdue(self) -> None:
@@ -217,9 +213,9 @@ class HostRollout:
 
     async def _wait_and_drain(self, obstacle: Callable[[], Awaitable[str]]) -> None:
         """Wait for this member's turn, and drain the service once enough others are healthy."""
-        agent = self._agent
+        agent = self.agent
         job = self._job
-        slot = self._slot
+        slot = self.slot
         await slot.wait(is_repair=self._is_repair)
         while awaited := await obstacle():
             if awaited != self._awaited_text:
@@ -242,26 +238,26 @@ class HostRollout:
             slot.check()
             if agent.reactor.seconds() >= patient_until:
                 fewer = f"fewer than {job.healthy_min} healthy instances"
-                failed = self._reporter.unrepaired
+                failed = self.reporter.unrepaired
                 since = f" since {failed.label} has failed" if failed else ""
                 raise CommandError(f"not run: {job.drain} would have {fewer}{since}")
             await agent.sleep(ASK_INTERVAL)
         slot.check()
-        newer = self._reporter.newer_success if job.converge else None
+        newer = self.reporter.newer_success if job.converge else None
         if newer:  # this job would replace its version with an older one
             raise Stopped(f"{newer.title} is newer")
 
     async def _drain(self) -> bool:
         """Drain the service and return True; return False if too few instances would stay."""
         job = self._job
-        self._withdrawal = self._withdrawals.new(self.run.id, self.run.name)
-        self._left_before = self._withdrawals.of(self._service)
-        own = own_instances(self._agent, self._service)
+        self._withdrawal = self.withdrawals.new(self.run.id, self.run.name)
+        self._left_before = self.withdrawals.of(self._service)
+        own = own_instances(self.agent, self._service)
         # A catch-up of a member without a working instance takes nothing away.
         healthy_elsewhere = 0 if self.is_catch_up and not any_works(own) else job.healthy_min
         self._enter(Step.DRAINING)
         try:
-            state = await self._agent.drain(
+            state = await self.agent.drain(
                 self._withdrawal,
                 keep=healthy_elsewhere,
                 force=not healthy_elsewhere,
@@ -279,11 +275,11 @@ class HostRollout:
 
     def _take_over(self) -> None:
         """Replace the maintenance that earlier deploys left on the service with this deploy's."""
-        self._withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
+        self.withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
         for earlier in self._left_before:
             # Those with another scope end only now, so that the service is not in use in between.
             if earlier.scope != self._withdrawal.scope:
-                self._withdrawals.release(earlier)
+                self.withdrawals.release(earlier)
 
     # After the program.
 
@@ -293,11 +289,11 @@ class HostRollout:
         self._enter(Step.CHECKING)
         current = self._current()
         if current is not None:  # an operator may have ended it
-            self._withdrawals.put(at_step(current, Step.CHECKING))
+            self.withdrawals.put(at_step(current, Step.CHECKING))
         self._say(
             f"returning {self._instance_names()} when it is healthy for {job.healthy_for:g} s"
         )
-        await self._agent.undrain(
+        await self.agent.undrain(
             self._withdrawal,
             healthy_for=job.healthy_for,
             progress=self._note_drain_progress,
@@ -308,12 +304,12 @@ class HostRollout:
         if self._step is Step.CHECKING and (self._objection or self._watches_stability):
             self._enter(Step.RETURNING)  # so that a failure leaves its instances in service
         # The next member watches an earlier one's instances. The last have no successor to do so.
-        if self._watches_stability and self._slot.is_among_the_last and not self._objection:
+        if self._watches_stability and self.slot.is_among_the_last and not self._objection:
             await self._see_that_all_stay_healthy()
 
     async def _see_that_all_stay_healthy(self) -> None:
         """Wait for `stable_for`, unless the deploy is stopped or fails meanwhile."""
-        agent = self._agent
+        agent = self.agent
         job = self._job
         self._deadline.cancel()
         if job.stable_for:
@@ -321,7 +317,7 @@ class HostRollout:
             text = f"watching that {job.drain} stays healthy for {job.stable_for:g} s"
             self._say(text, is_drained=False)
         until = agent.reactor.seconds() + job.stable_for
-        while not (self._objection or self._slot.has_failed):
+        while not (self._objection or self.slot.has_failed):
             # A fault keeps the loop going: it either passes, or `Stability` calls `stop`.
             if agent.reactor.seconds() >= until and not self._stability.faults():
                 return
@@ -329,14 +325,14 @@ class HostRollout:
 
     def _finished(self) -> list[str]:
         """Return the members that have run the job and returned their instances."""
-        slot = self._slot
-        me = self._agent.name
+        slot = self.slot
+        me = self.agent.name
         others = [
             name
             for name in slot.roster
             if name not in (me, slot.failed_on)
             and name not in slot.unfinished
-            and self._reporter.step_of(name) not in (Step.FAILED, Step.SKIPPED)
+            and self.reporter.step_of(name) not in (Step.FAILED, Step.SKIPPED)
         ]
         return [*others, me] if self._waits_out_stable_for else others
 
@@ -344,12 +340,12 @@ class HostRollout:
 
     def _why_stopped(self, error: Stopped) -> str:
         """Return the reason to give; the member that has stopped the deploy may not be at fault."""
-        stopper = self._slot.failed_on
+        stopper = self.slot.failed_on
         if not stopper:
             return str(error)
-        failed = (name for name in self._slot.roster if self._reporter.step_of(name) is Step.FAILED)
+        failed = (name for name in self.slot.roster if self.reporter.step_of(name) is Step.FAILED)
         # n1 fails, so n2 skips its part. If n2's report reaches n3 first, n3 should still name n1.
-        if self._reporter.step_of(stopper) is Step.SKIPPED:
+        if self.reporter.step_of(stopper) is Step.SKIPPED:
             stopper = next(failed, stopper)
         fault = self._stability.first_fault() if self._watches_stability else ""
         return fault or f"it failed on {stopper}"
@@ -366,12 +362,12 @@ class HostRollout:
             self.stop(why)
             return
         if self._current() is not None:
-            self._withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
-        self._reporter.forget_attempt()
+            self.withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
+        self.reporter.forget_attempt()
         # The machine has no way from these steps to SKIPPED. The record says SKIPPED all the same,
         # because other members may take a FAILED catch-up as a reason not to try theirs.
         self._enter(Step.FAILED)
-        self._reporter.write(Step.SKIPPED, why)
+        self.reporter.write(Step.SKIPPED, why)
         self._current_wait.cancel()
 
     def _end(self, step: Step, why: str = "") -> None:
@@ -380,7 +376,7 @@ class HostRollout:
             return
         last = self._step
         self._enter(step)
-        self._slot.close()
+        self.slot.close()
         self._stability.close()
         if step is not Step.DONE:
             self._leave_after_failure(last)
@@ -388,20 +384,20 @@ class HostRollout:
         if why := why.encode()[:ERROR_MAX].decode(errors="ignore"):
             outcome.pop("exit", None)  # a reader takes a 0 for the success of the whole part
             outcome["skipped" if step is Step.SKIPPED else "error"] = why
-            self._agent.logger.warning(
+            self.agent.logger.warning(
                 "Job %r (%s) stops the deploy: %s", self.run.name, self.run.id, why
             )
         text = why or ("done" if step is Step.DONE else "the job has failed")
-        if withdrawn := named(self._withdrawals.in_maintenance(self._service)):
+        if withdrawn := named(self.withdrawals.in_maintenance(self._service)):
             outcome["withdrawn"] = withdrawn[:100]
             text += f"; {withdrawn} stays in maintenance"
         if step is Step.DONE:
             if faults := list(self._stability.findings().items())[-UNHEALTHY_MAX:]:
                 outcome["unhealthy"] = {name[:64]: fault for name, fault in faults}
-            self._reporter.install(is_complete=True)
+            self.reporter.install(is_complete=True)
             # A restart that nobody has asked for does not make up for a failed deploy.
-            unrepaired = self._reporter.installing_instead if self.run.is_scheduled else ()
-            self._outcomes.deploy_succeeded(self.run.name, besides=unrepaired)
+            unrepaired = self.reporter.installing_instead if self.run.is_scheduled else ()
+            self.outcomes.deploy_succeeded(self.run.name, besides=unrepaired)
         else:
             outcome |= self._record_failure(last, text)
             is_at_fault = last in (Step.RUNNING, Step.CHECKING) and not self._objection
@@ -410,7 +406,7 @@ class HostRollout:
         self.run.answer(**outcome)
         self._say(text, is_drained=bool(withdrawn))
         # Update this node's problems and tags, which can now quote the reason that `_say` stored.
-        self._withdrawals.make_known()
+        self.withdrawals.make_known()
 
     def _record_failure(self, last: Step, text: str) -> dict[str, str]:
         """Note that the rollout has failed at the step `last`; return what its answer gains."""
@@ -418,19 +414,19 @@ class HostRollout:
             last,
             is_catch_up=self.is_catch_up,
             was_stopped=bool(self._objection),
-            is_withdrawn=bool(self._withdrawals.of(self._service)),
-            is_superseded=bool(self._job.converge and self._reporter.newer_success),
+            is_withdrawn=bool(self.withdrawals.of(self._service)),
+            is_superseded=bool(self._job.converge and self.reporter.newer_success),
             is_refused=self._is_too_early and last is Step.WAITING and not self._finished(),
         )
         if consequence is Consequence.NONE:
             return {}
         # A rollback is mentioned only if the job has run somewhere: here, or on a finished member.
         has_changed = last not in BEFORE_THE_JOB or self._finished()
-        rollback = self._reporter.rollback if has_changed else None
+        rollback = self.reporter.rollback if has_changed else None
         cause = failure_text(
-            self._reporter.record, text, is_catch_up=self.is_catch_up, rollback=rollback
+            self.reporter.record, text, is_catch_up=self.is_catch_up, rollback=rollback
         )
-        self._outcomes.deploy_failed(
+        self.outcomes.deploy_failed(
             self.run.name,
             cause,
             is_problem=consequence is Consequence.PROBLEM,
@@ -443,7 +439,7 @@ class HostRollout:
 
         If the job has not started, restore the withdrawal from before this run, or none.
         """
-        withdrawals = self._withdrawals
+        withdrawals = self.withdrawals
         current = self._current()
         if last in BEFORE_THE_JOB:
             if current is not None:
@@ -456,7 +452,7 @@ class HostRollout:
                     withdrawals.put(earlier[0])
                 else:
                     withdrawals.release(current)
-        elif self._waits_out_stable_for and self._reporter.rollback:
+        elif self._waits_out_stable_for and self.reporter.rollback:
             # The service is back in use and will be rolled back. It is not withdrawn even if it is
             # critical, so that it may recover like those of the members that finished earlier.
             pass
@@ -470,15 +466,15 @@ class HostRollout:
         """Return this deploy's withdrawal of the service from the registry; None once ended."""
         own = (
             withdrawal
-            for withdrawal in self._withdrawals.of(self._service)
+            for withdrawal in self.withdrawals.of(self._service)
             if withdrawal.run == self.run.id
         )
         return next(own, None)
 
     def _passes_checks(self) -> bool:
         """Whether the service has instances here, and passes the checks that `undrain` awaits."""
-        agent = self._agent
-        instances = self._withdrawals.instances(self._service)
+        agent = self.agent
+        instances = self.withdrawals.instances(self._service)
         if not instances or agent.me.tags.get("health") == "critical":
             return False
         awaited = agent.registry.awaited_in(self._withdrawal.scope, is_deploy=True)
@@ -487,7 +483,7 @@ class HostRollout:
     # News.
 
     def _instance_names(self) -> str:
-        return named(self._withdrawals.instances(self._service) or [self._job.drain])
+        return named(self.withdrawals.instances(self._service) or [self._job.drain])
 
     def _note_drain_progress(self, state: DrainState) -> None:
         """Note the progress of draining or restoring the service, and announce any wait."""
@@ -499,9 +495,9 @@ class HostRollout:
         self._say_wait_timer.cancel()
         if state.waiting:
             self._awaited_text = state.text
-            self._say_wait_timer.set(self._said_at + QUIET_TIME - self._agent.reactor.seconds())
+            self._say_wait_timer.set(self._said_at + QUIET_TIME - self.agent.reactor.seconds())
 
     def _say(self, text: str, *, is_drained: bool = True) -> None:
         self._say_wait_timer.cancel()
-        self._said_at = self._agent.reactor.seconds()
-        self._reporter.say(self._step, text, is_drained=is_drained)
+        self._said_at = self.agent.reactor.seconds()
+        self.reporter.say(self._step, text, is_drained=is_drained)

@@ -7,6 +7,7 @@ next members wait.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 
 from serfd.hooks import Agent, Timer
@@ -18,6 +19,7 @@ from .records import EXPECTED, Entry, StoredDeploy, is_large
 from .steps import Step
 
 
+@dataclass(eq=False, repr=False)
 class Reporter:
     """Tells others how far this member has come in one deploy, or in catching up with one.
 
@@ -25,25 +27,25 @@ class Reporter:
     events. `write` serves the first two, and `say` all three.
     """
 
-    def __init__(
-        self, agent: Agent, store: DeployStore, record: StoredDeploy, announcer: Announcer | None
-    ) -> None:
+    agent: Agent
+    store: DeployStore
+    record: StoredDeploy
+    """The deploy's record as it was when this member's part began."""
+    announcer: Announcer | None
+
+    def __post_init__(self) -> None:
         """Without an `announcer`, this member catches up with a deploy for which nobody waits."""
-        self._agent = agent
-        self._store = store
-        self._announcer = announcer
-        self.record = record
-        """The deploy's record as it was when this member's part began."""
-        self.is_catch_up = announcer is None
+        record = self.record
+        self.is_catch_up = self.announcer is None
         entries = record.catch_ups if self.is_catch_up else record.parts
-        self._latest_entry_count = entries.get(agent.name, EXPECTED).count
+        self._latest_entry_count = entries.get(self.agent.name, EXPECTED).count
         self._remove_from_status: Callable[[], None] = lambda: None
         """Takes the step that was last listed out of the cluster's status."""
         # The first member shows whoever watches that the deploy has begun, and how it goes.
-        self._delays_announcements = is_large(record.parts) and agent.name != min(record.parts)
+        self._delays_announcements = is_large(record.parts) and self.agent.name != min(record.parts)
         self._announce_latest: Callable[[], None] = lambda: None
         """Sends what `say` was last called for; that may have been sent already."""
-        self._delay = Timer.in_plugin(agent, lambda: self._announce_latest())
+        self._delay = Timer.in_plugin(self.agent, lambda: self._announce_latest())
 
     def write(self, step: Step, text: str = "") -> Entry:
         """Store this member's step, list it in the cluster's status, and return the new entry."""
@@ -51,12 +53,12 @@ class Reporter:
         entry = Entry(step=step, count=self._latest_entry_count, text=text)
         run = self.record.id
         if self.is_catch_up:
-            self._store.note_catch_up(run, entry)
+            self.store.note_catch_up(run, entry)
         else:
-            self._store.note(run, self._agent.name, entry)
+            self.store.note(run, self.agent.name, entry)
         self._remove_from_status()
         if not step.is_final:
-            self._remove_from_status = self._agent.report_deploy(run, self.record.job, str(step))
+            self._remove_from_status = self.agent.report_deploy(run, self.record.job, str(step))
         return entry
 
     def say(self, step: Step, text: str, *, is_drained: bool = True) -> None:
@@ -66,10 +68,10 @@ class Reporter:
         whenever one has been held back for `SLOW_STEP_TIME`.
         """
         entry = self.write(step, text)
-        if self._announcer is None:  # nobody waits for the events of a catch-up
+        if self.announcer is None:  # nobody waits for the events of a catch-up
             return
         self._announce_latest = partial(
-            self._announcer.entry, self.record.id, self._agent.name, entry, is_drained=is_drained
+            self.announcer.entry, self.record.id, self.agent.name, entry, is_drained=is_drained
         )
         if self._delays_announcements and not step.is_final:
             self._delay.set_within(SLOW_STEP_TIME)
@@ -79,17 +81,17 @@ class Reporter:
 
     def install(self, *, is_complete: bool) -> None:
         """Store that the job is about to change this member, or has done so with success."""
-        self._store.install(self.record.id, is_complete=is_complete, is_catch_up=self.is_catch_up)
+        self.store.install(self.record.id, is_complete=is_complete, is_catch_up=self.is_catch_up)
 
     def forget_attempt(self) -> None:
         """Store that this catch-up is unfinished, but has not failed and so may be begun again."""
         # An incomplete installation counts as a failed catch-up only with `is_catch_up`. So this
         # stores it again without that flag.
-        self._store.install(self.record.id, is_complete=False)
+        self.store.install(self.record.id, is_complete=False)
 
     async def stored(self) -> None:
         """Wait until the disk has what was written. A failure of the disk is a problem already."""
-        await self._store.file.save_in_time()
+        await self.store.file.save_in_time()
 
     def step_of(self, member: str) -> Step:
         """Return the last that this member has heard of another one's step."""
@@ -98,30 +100,30 @@ class Reporter:
     @property
     def rollback(self) -> StoredDeploy | None:
         """The deploy to which the members go back by themselves if this one fails; or None."""
-        return self._store.rollback_of(self.record)
+        return self.store.rollback_of(self.record)
 
     @property
     def newer_success(self) -> StoredDeploy | None:
         """The deploy that has succeeded since this one, and is the one to have; or None."""
         record = self._current_record()
-        wanted = self._store.wanted(self.record.service)
+        wanted = self.store.wanted(self.record.service)
         if wanted is None:
             return None
-        if not self._store.installs(record):  # a mere restart is never superseded
+        if not self.store.installs(record):  # a mere restart is never superseded
             return None
         return wanted if wanted.order > record.order else None
 
     @property
     def installing_instead(self) -> set[str]:
         """For a mere restart, the jobs that install the service's versions; otherwise empty."""
-        jobs = self._store.installing_jobs(self.record.service)
+        jobs = self.store.installing_jobs(self.record.service)
         return set() if self.record.job in jobs else jobs
 
     @property
     def unrepaired(self) -> StoredDeploy | None:
         """For a mere restart, the last deploy of a version if that has failed; otherwise None."""
         jobs = self.installing_instead
-        records = (record for record in self._store.of(self.record.service) if record.job in jobs)
+        records = (record for record in self.store.of(self.record.service) if record.job in jobs)
         last = next(records, None)
         return last if last and last.result == "failed" else None
 
@@ -130,10 +132,10 @@ class Reporter:
         """Whether this member is done with a deploy of the service that others are still at."""
         return any(
             record.result == "running"
-            and record.parts.get(self._agent.name, EXPECTED).step is Step.DONE
-            for record in self._store.of(self.record.service)
+            and record.parts.get(self.agent.name, EXPECTED).step is Step.DONE
+            for record in self.store.of(self.record.service)
         )
 
     def _current_record(self) -> StoredDeploy:
         """Return the deploy's record with all that was heard since, if the store still has it."""
-        return self._store.get(self.record.id) or self.record
+        return self.store.get(self.record.id) or self.record

@@ -33,8 +33,6 @@ class Schedule:
 
     agent: Agent
     jobs: Mapping[str, Job]
-    now: Callable[[], float]
-    """Returns the seconds since 1970."""
     _: KW_ONLY
     runs: Runs
     outcomes: Outcomes
@@ -53,14 +51,13 @@ class Schedule:
                     self.agent,
                     name,
                     job,
-                    self.now,
                     begin=partial(self.begin, name),
                     missed=partial(self._missed, name),
                 )
                 self.keep(self.once[name].file)
         if self.once:
             # It registers its own callbacks, so no reference is kept.
-            Successes(self.agent, self.jobs, self.once, self.outcomes, self.now)
+            Successes(self.agent, self.jobs, self.once, self.outcomes)
 
     def start(self) -> None:
         """Start the timers of the jobs without `once`."""
@@ -72,7 +69,7 @@ class Schedule:
                 self.outcomes.expect(name, 0.0)
             else:
                 self._report_missed_while_stopped(name, job)
-                self._plan(name, job, job.next_time(self.now()))
+                self._plan(name, job, job.next_time(self.agent.wall_clock()))
 
     def begin(self, name: str, at: float) -> None:
         """Begin the run of a job that is due at the time `at`, in seconds since 1970."""
@@ -103,7 +100,7 @@ class Schedule:
         skipped. If it is set back, the job follows it, but does not repeat its `last` occurrence:
         a backup that began at 3:30 does not begin again because the clock is corrected to 3:29.
         """
-        now = self.now()
+        now = self.agent.wall_clock()
         if at <= now:
             self.begin(name, at)
             last = at
@@ -124,7 +121,7 @@ class Schedule:
             self.keep(file)
             # If the disk is full or hangs, the job runs all the same, and the file follows later.
             await file.save_in_time()
-            self.begin(name, self.now())
+            self.begin(name, self.agent.wall_clock())
 
     def _job_changed(self, name: str) -> None:
         if name in self.once:
@@ -134,7 +131,7 @@ class Schedule:
     def _report_missed_while_stopped(self, name: str, job: Job) -> None:
         """Report the occurrences of a job without `once` that were due before this start."""
         due = self.outcomes[name].due
-        now = self.now()
+        now = self.agent.wall_clock()
         # If `due` is no occurrence of the job any more, its schedule has changed: nothing is
         # missed.
         if 0 < due <= now and job.next_time(due - 1) == due:

@@ -5,7 +5,7 @@ missed lists that as a problem, and may never run the job again. So it asks the 
 last success. A cluster without problems sends nothing.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import count
 from typing import Final
@@ -35,8 +35,6 @@ class Successes:
     once: Mapping[str, OnceJob]
     """The lease of each job with `once`."""
     outcomes: Outcomes
-    now: Callable[[], float]
-    """Returns the seconds since 1970."""
 
     def __post_init__(self) -> None:
         self._rounds = count()
@@ -57,7 +55,7 @@ class Successes:
 
     async def _inquire(self) -> None:
         self._plan()
-        self.outcomes.correct_future_dates(self.now())
+        self.outcomes.correct_future_dates(self.agent.wall_clock())
         number = next(self._rounds)
         asked = [
             (name, member, request(self.agent, member, _TOPIC, name))
@@ -82,5 +80,5 @@ class Successes:
         return sorted({holder, *(others * 2)[first : first + OTHERS_ASKED]} - {me})
 
     def _last_success(self, member: str, name: str) -> float:
-        self.outcomes.correct_future_dates(self.now())
+        self.outcomes.correct_future_dates(self.agent.wall_clock())
         return self.outcomes[name].succeeded_at

@@ -34,7 +34,8 @@ class Site:
 
         class Runner(Plugin):
             def __init__(self, agent, settings):
-                super().__init__(agent, settings, run=lambda *_, **__: site.program(agent))
+                agent.run = lambda *_, **__: site.program(agent)
+                super().__init__(agent, settings)
 
         jobs = {"deploy": {**JOB, **job}, "other": {**JOB, **job}}
         jobs["in_turn"] = {"command": ["deploy"], "unsigned": True, "at_once": 1, "tags": WEB}

@@ -22,20 +22,22 @@ class Runner(Plugin):
     """The plugin with programs that take 10 s of virtual time, on a virtual wall clock."""
 
     def __init__(self, agent, settings):
-        super().__init__(agent, settings, run=self._pretend, now=self._wall_clock)
+        agent.run = self._pretend
+        agent.wall_clock = self._signing_clock
+        super().__init__(agent, settings)
         self.clock_error = 0.0
         self.spans = []
         """The times at which programs started and ended."""
         self.status = 0
 
-    def _wall_clock(self):
+    def _signing_clock(self):
         return self._agent.reactor.seconds() + self.clock_error
 
     def end_now(self):
         """Note that the last program ends now, because its machine fails."""
         self.spans[-1][1] = self._agent.reactor.seconds()
 
-    def _pretend(self, argv, *, timeout, output_max):
+    def _pretend(self, argv, *, timeout, output_max, pid_file=None):
         clock = self._agent.reactor
         began = clock.seconds()
         span = [began, began + JOB_TIME]

@@ -29,7 +29,8 @@ class Site:
 
         class Runner(Plugin):
             def __init__(self, agent, settings):
-                super().__init__(agent, settings, run=lambda argv, **_: site.program(agent, argv))
+                agent.run = lambda argv, **_: site.program(agent, argv)
+                super().__init__(agent, settings)
 
         self.runner = Runner
         cluster.load(Idle, on="n1")
