@@ -15,8 +15,6 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 from wsgiref.handlers import format_date_time
 
-from msgspec import Struct
-
 from serfd.system.http.messages import BadRequest, HttpAnswer, allows_body, reason
 
 CHUNK_EXTRAS_MAX: Final = 8192
@@ -120,16 +118,17 @@ def _check_size(size: int, body_max: int) -> None:
         raise BadRequest(413, f"the body is longer than {body_max:,} bytes")
 
 
-class ChunkedBody(Struct, eq=False):
+class ChunkedBody:
     """Collects a body that comes in chunks; extensions and trailers are ignored. RFC 9112, 7.1."""
 
-    _body_max: int
-    content: bytearray = bytearray()
-    is_complete: bool = False
-    _size: int | None = None
-    """That of the chunk to read; None before its first line, 0 among the trailers."""
-    _extras: int = 0
-    """The bytes of chunk extensions and trailers so far."""
+    def __init__(self, body_max: int) -> None:
+        self.content = bytearray()
+        self.is_complete = False
+        self._body_max = body_max
+        self._size: int | None = None
+        """That of the chunk to read; None before its first line, 0 among the trailers."""
+        self._extras = 0
+        """The bytes of chunk extensions and trailers so far."""
 
     def read(self, data: bytes) -> bytes:
         """Consume what is complete at the start of `data`; return the rest. Raises BadRequest."""

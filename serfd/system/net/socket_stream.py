@@ -12,7 +12,6 @@ import struct
 from contextlib import suppress
 from typing import Any, Self
 
-from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectBindError, getConnectError
 
@@ -23,16 +22,17 @@ _UNDER_WAY = (errno.EINPROGRESS, errno.EALREADY)
 _LINGER_DISCARDS_UNSENT = struct.pack("ii", 1, 0)
 
 
-class SocketStream(Struct, eq=False):
+class SocketStream:
     """A connection with `write`, `read` and `close`; its owner keeps reading until it closes it."""
 
-    _reactor: Any
-    _socket: socket.socket
-    _unsent: bytearray = bytearray()
-    _connecting_to: Any = None
-    """The server's address, while the connection is being made."""
-    _waiting: Deferred[Any] | None = None
-    """Gets the error number of connecting, or the bytes that were read."""
+    def __init__(self, reactor: Any, opened: socket.socket) -> None:
+        self._reactor = reactor
+        self._socket = opened
+        self._unsent = bytearray()
+        self._connecting_to: Any = None
+        """The server's address, while the connection is being made."""
+        self._waiting: Deferred[Any] | None = None
+        """Gets the error number of connecting, or the bytes that were read."""
 
     @classmethod
     async def connect(cls, reactor: Any, ip: str, port: int) -> Self:
