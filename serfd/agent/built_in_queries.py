@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable
 from typing import TypeAlias
 
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from serfd.events import Query
@@ -20,14 +21,13 @@ Answer: TypeAlias = Callable[[Query], bytes]
 _log = logging.getLogger("serfd.agent")
 
 
-class BuiltInQueries:
+class BuiltInQueries(Struct, eq=False):
     """serfd's own answers, by the name of the query."""
 
-    def __init__(self, respond: Callable[[Query, bytes], Deferred[None]]) -> None:
-        self._respond = respond
-        self._answers: dict[str, Answer] = {}
-        self.plugins_come_first = False
-        """Set by the plugin host, which then calls `answer` after it has asked the plugins."""
+    _respond: Callable[[Query, bytes], Deferred[None]]
+    _answers: dict[str, Answer] = {}
+    plugins_come_first: bool = False
+    """Set by the plugin host, which then calls `answer` after it has asked the plugins."""
 
     def add(self, name: str, answer: Answer) -> None:
         """Respond to queries of this name with the result of `answer`."""

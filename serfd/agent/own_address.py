@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from ipaddress import ip_address
 
 from serfd.base.address import GOSSIP_PORT, map_ipv4, split_service, unmap_host
@@ -22,21 +23,21 @@ _WILDCARDS = (ANYWHERE, "::")
 _log = logging.getLogger("serfd.agent")
 
 
+@dataclass(eq=False, repr=False)
 class OwnAddress:
     """The IP address and port of `bind` or `advertise`."""
 
-    def __init__(
-        self, host: str, port: int, suits: Callable[[Candidate], bool] | None = None
-    ) -> None:
+    host: str
+    port: int
+    suits: Callable[[Candidate], bool] | None = None
+
+    def __post_init__(self) -> None:
         """`suits`: whether an address may take this one's place; None if the user named it."""
-        self.host = host
-        self.port = port
-        self.suits = suits
         self.is_watched = False
         """Whether the host can lose it, unlike a wildcard, loopback, or a router's address."""
-        if not (host in _WILDCARDS or ip_address(host).is_loopback):
+        if not (self.host in _WILDCARDS or ip_address(self.host).is_loopback):
             with suppress(UnavailableError):  # a sandbox may forbid netlink
-                self.is_watched = bool(interfaces.holder_of(host))
+                self.is_watched = bool(interfaces.holder_of(self.host))
 
     def current(self, config: Config) -> str:
         """Return the address, or its successor if it is gone. Raises UnavailableError."""

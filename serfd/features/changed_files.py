@@ -6,6 +6,7 @@ problem with an alert: a secret is usually replaced long before its old value ex
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred, DeferredSemaphore, TimeoutError
 
@@ -20,13 +21,15 @@ LOOKS_MAX = 4
 """The most threads that read the files at once, and so may wait for a disk that hangs."""
 
 
+@dataclass(eq=False, repr=False)
 class ChangedFiles:
     """Compares the files with the values in use, whenever it is asked."""
 
-    def __init__(self, agent: Agent, config: Config) -> None:
-        self.config = config
-        """The configuration of the start, or of the last reload."""
-        self._agent = agent
+    _agent: Agent
+    config: Config
+    """The configuration of the start, or of the last reload."""
+
+    def __post_init__(self) -> None:
         self._reading_threads = DeferredSemaphore(LOOKS_MAX)
 
     async def notes(self) -> list[Reminder]:

@@ -5,6 +5,7 @@ import os
 import pwd
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from threading import Thread
 from typing import Any, NamedTuple
 
@@ -34,12 +35,14 @@ def read_account(uid: int) -> Account:
     return Account(user.pw_name, frozenset(groups))
 
 
+@dataclass(eq=False, repr=False)
 class Accounts:
     """Runs at most one lookup for each user, in a thread of its own, and keeps no result."""
 
-    def __init__(self, reactor: Any, read: Callable[[int], Account] = read_account) -> None:
-        self._reactor = reactor
-        self._read = read
+    _reactor: Any
+    _read: Callable[[int], Account] = read_account
+
+    def __post_init__(self) -> None:
         self._waiting: dict[int, set[Deferred[Account]]] = {}
 
     def look_up(self, uid: int) -> Deferred[Account]:

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable
+from dataclasses import KW_ONLY, InitVar, dataclass
 from typing import Final, Protocol
 
 from twisted.internet.defer import Deferred, succeed
@@ -37,21 +38,25 @@ class Connection(Occupant, Protocol):
         """Apply the current rules, and disconnect a client whose right they lower."""
 
 
+@dataclass(eq=False, repr=False)
 class Clients:
     """All clients of the RPC server."""
 
-    def __init__(self, agent: Agent, logs: LogRing, *, auth: str, clock: IReactorTime) -> None:
+    agent: Agent
+    logs: InitVar[LogRing]
+    _: KW_ONLY
+    auth: str
+    clock: IReactorTime
+
+    def __post_init__(self, logs: LogRing) -> None:
         """`auth` is the key that clients must show, empty if none; `clock` is the reactor."""
-        self.agent = agent
-        self.auth = auth
         self.rules = Rules()
-        self.accounts = Accounts(clock)
+        self.accounts = Accounts(self.clock)
         self.reload: Callable[[], Deferred[Reloaded]] = lambda: succeed(Reloaded())
         """Reads the configuration again, and never fails. Set by the daemon."""
-        self.clock = clock
         self.connections: dict[Connection, None] = {}
         self.throttle = AuthThrottle()
-        self.subscriptions = Subscriptions(logs, clock)
+        self.subscriptions = Subscriptions(logs, self.clock)
         self.log_accepted = LimitedLog(log, rate=10.0, burst=50.0)
         self._log_complaint = LimitedLog(log, burst=LOG_BURST)
         self._members: PackedMembers | None = None

@@ -3,7 +3,6 @@
 from typing import Any
 
 from twisted.internet.address import UNIXAddress
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import Factory
 
@@ -37,13 +36,6 @@ class RpcFactory(Factory):
         self._unsubscribe()
         for connection in tuple(self.clients.connections):
             connection.hang_up()
-
-    def all_gone(self) -> "Deferred[None]":
-        """Return a Deferred that fires when the last client has received everything and is gone.
-
-        To be called once.
-        """
-        return self.clients.all_gone()
 
     def buildProtocol(self, addr: Any) -> RpcConnection | None:
         """Return a connection for a client, or None, which closes it, if there are too many."""

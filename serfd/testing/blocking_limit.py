@@ -7,6 +7,8 @@ from contextlib import contextmanager
 from traceback import walk_stack
 from types import FrameType
 
+from msgspec import Struct
+
 from serfd.plugin_host.hook_caller import HookCaller
 from serfd.testing.thread_limit import is_in_debugger
 from serfd.testing.virtual_machine import VirtualMachine, VirtualThreads
@@ -40,12 +42,11 @@ def blocking_limit() -> Iterator[None]:
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
 
 
-class _Watch:
+class _Watch(Struct, eq=False):
     """The signal's handler. It counts the looks that find the same step."""
 
-    def __init__(self) -> None:
-        self._step: FrameType | None = None
-        self._looks = 0
+    _step: FrameType | None = None
+    _looks: int = 0
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
         if frame is None or is_in_debugger(frame):

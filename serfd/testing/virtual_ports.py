@@ -1,8 +1,10 @@
 """Ports in a simulated cluster: plugins listen, and tests connect without a network."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from msgspec import Struct
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.error import ConnectionDone, ConnectionLost
@@ -79,12 +81,11 @@ class _Transport(StringTransport):
         """Do nothing."""
 
 
-class VirtualOpener:
+class VirtualOpener(Struct, eq=False):
     """The ports of one simulated node."""
 
-    def __init__(self) -> None:
-        self._factories: dict[str, IProtocolFactory] = {}
-        self._receivers: dict[str, _VirtualPort] = {}
+    _factories: dict[str, IProtocolFactory] = {}
+    _receivers: dict[str, "_VirtualPort"] = {}
 
     def listen(
         self, key: str, where: str, factory: IProtocolFactory, *, mode: int, group: str
@@ -122,17 +123,17 @@ class VirtualOpener:
         return [answer for answer, to in port.sent if to.host == host]
 
 
+@dataclass(eq=False, repr=False)
 class _VirtualPort:
     """An open port of a simulated node."""
 
-    def __init__(
-        self, address: str, closed: Callable[[], object], received: Received = lambda *_: None
-    ) -> None:
-        self.address = address
-        self.received = received
+    address: str
+    _closed: Callable[[], object]
+    received: Received = lambda *_: None
+
+    def __post_init__(self) -> None:
         self.sent: list[tuple[bytes, Address]] = []
         """The datagrams that the plugin has sent, with their destinations."""
-        self._closed = closed
 
     def send(self, data: bytes, to: Address) -> None:
         self.sent.append((data, to))

@@ -25,7 +25,7 @@ def test_all_gone_fires_when_the_last_client_is_gone(serve, clock):
     reader, other = Client(factory).shake_hands(), Client(factory).shake_hands()
     factory.stopFactory()
     gone: list[None] = []
-    factory.all_gone().addCallback(gone.append)
+    factory.clients.all_gone().addCallback(gone.append)
     reader.hang_up()
     assert gone == []
     clock.advance(CLOSE_TIME_MAX)
@@ -38,7 +38,7 @@ def test_all_gone_fires_when_the_last_client_is_gone(serve, clock):
 
 def test_all_gone_fires_immediately_without_clients(serve):
     gone: list[None] = []
-    serve().all_gone().addCallback(gone.append)
+    serve().clients.all_gone().addCallback(gone.append)
     assert gone == [None]
 
 

@@ -73,14 +73,13 @@ class Census:
         return self.healthy.total() + self.withdrawn.total() + self.awaited.total()
 
 
-class Presence:
+class Presence(Struct, eq=False):
     """Follows the living members one change at a time, and remembers what has vanished."""
 
-    def __init__(self) -> None:
-        self._services: dict[str, _ServiceState] = {}
-        self._taken_out: set[str] = set()
-        self._failed_deploys: dict[str, set[str]] = {}
-        """By living member, the services with a `DOWN_TAG` there."""
+    _services: dict[str, _ServiceState] = {}
+    _taken_out: set[str] = set()
+    _failed_deploys: dict[str, set[str]] = {}
+    """By living member, the services with a `DOWN_TAG` there."""
 
     def begin(self, services: Collection[str]) -> None:
         """Count these services from now on. All living members must be passed to `replace` anew."""

@@ -6,6 +6,7 @@ from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from serfd.agent.outages.expected_service import Record, judged, shortage
@@ -57,23 +58,24 @@ class Verdict(NamedTuple):
     """What has to be remembered of each expected service."""
 
 
-class OutageRules:
-    """Counts the instances on living members, one change at a time, and adds the missing ones."""
+class OutageRules(Struct, eq=False):
+    """Counts the instances on living members, one change at a time, and adds the missing ones.
 
-    def __init__(self, catalog: Catalog, *, grace: float) -> None:
-        """An instance that is critical when it first appears is pending for `grace` seconds."""
-        self._catalog = catalog
-        self._grace = grace
-        self._healthy_counts: dict[str, int] = {}
-        """Only for the services that have a healthy instance."""
-        self._critical: dict[str, dict[tuple[str, str, str], _Critical]] = {}
-        """By member, its critical instances under their keys."""
-        self._presence = Presence()
-        self._records: dict[str, Record] = {}
-        self._restored_and_unseen: set[str] = set()
-        self._past_their_start: set[str] = set()
-        """The restored services that have served since, or whose gaps have their own time limit.
-        They get no extra time for the cluster's start."""
+    An instance that is critical when it first appears is pending for `grace` seconds.
+    """
+
+    _catalog: Catalog
+    grace: float
+    _healthy_counts: dict[str, int] = {}
+    """Only for the services that have a healthy instance."""
+    _critical: dict[str, dict[tuple[str, str, str], _Critical]] = {}
+    """By member, its critical instances under their keys."""
+    _presence: Presence = field(default_factory=Presence)
+    _records: dict[str, Record] = {}
+    _restored_and_unseen: set[str] = set()
+    _past_their_start: set[str] = set()
+    """The restored services that have served since, or whose gaps have their own time limit.
+    They get no extra time for the cluster's start."""
 
     def recount(
         self,
@@ -133,9 +135,7 @@ class OutageRules:
             pending_until = dict.fromkeys((instance.key for instance in before), -inf)
             pending_until |= {key: entry.pending_until for key, entry in was_critical.items()}
             self._critical[member.name] = {
-                instance.key: _Critical(
-                    instance, pending_until.get(instance.key, now + self._grace)
-                )
+                instance.key: _Critical(instance, pending_until.get(instance.key, now + self.grace))
                 for instance in critical
             }
         return is_relevant or bool(critical or was_critical)

@@ -8,6 +8,7 @@ event.
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import KW_ONLY, dataclass
 from math import inf
 from typing import Any
 
@@ -32,25 +33,21 @@ _Instances = Mapping[tuple[str, str, str], Instance]
 """The instances of one member, by `Instance.key`."""
 
 
+@dataclass(eq=False, repr=False)
 class ServiceChanges:
     """Tells listeners when instances in the cluster appear, go or change."""
 
-    def __init__(
-        self,
-        watches: Watches,
-        reactor: Any,
-        *,
-        wall_clock: Callable[[], float],
-        has_suspects: Callable[[], bool],
-    ) -> None:
-        self._watches = watches
-        self.clock = reactor
-        self._wall_clock = wall_clock
-        self._has_suspects = has_suspects
+    _watches: Watches
+    clock: Any
+    _: KW_ONLY
+    wall_clock: Callable[[], float]
+    has_suspects: Callable[[], bool]
+
+    def __post_init__(self) -> None:
         self._listeners: Listeners[[ServiceEvent]] = Listeners()
         self._update_listeners: Listeners[[ServiceEvent]] = Listeners()
         self._watch: Watch | None = None
-        self._rules = watches.rules
+        self._rules = self._watches.rules
         self._catalog = Catalog(self._rules)
         self._has_looked = self._reports_first_look = False
         self._reported_by_member: dict[str, _Instances] = {}
@@ -60,7 +57,7 @@ class ServiceChanges:
         """The members that were there before this node, and whose services have yet to arrive."""
         self._unreported_failures: set[str] = set()
         self._first_failure = self._last_failure = -inf
-        self._timer = Timer(reactor, self._report_changes)
+        self._timer = Timer(self.clock, self._report_changes)
 
     def follow(
         self,
@@ -166,7 +163,7 @@ class ServiceChanges:
                 self._unreported_failures.discard(name)
                 due.add(name)
         if self._unreported_failures:
-            is_quiet = now >= self._last_failure + QUIET_TIME and not self._has_suspects()
+            is_quiet = now >= self._last_failure + QUIET_TIME and not self.has_suspects()
             if is_quiet or now >= self._first_failure + GATHER_MAX:
                 due, self._unreported_failures = due | self._unreported_failures, set()
             else:
@@ -204,7 +201,7 @@ class ServiceChanges:
         return ServiceChange(
             before=old,
             after=new,
-            time=self._wall_clock(),
+            time=self.wall_clock(),
             is_initial=member in there_before,
             healthy=self._healthy_counts[service],
             total=self._total_counts[service],

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Any, Protocol, TypeAlias
 
+from msgspec import Struct, field
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
@@ -37,26 +38,27 @@ class MemberSource(Protocol):
         """Return the names changed since the last call, and call `notify` when there are more."""
 
 
-class Watches:
-    """Passes each change of a member to the open watches of one node."""
+class Watches(Struct, eq=False):
+    """Passes each change of a member to the open watches of one node.
 
-    def __init__(self, source: MemberSource, trust: Callable[[], object]) -> None:
-        """`trust` returns a `Trust` or a bool; `update` must be called when that has changed."""
-        self.source = source
-        self.trust = trust
-        self.open: dict[Watch, None] = {}
-        self.reload_listeners: Listeners[[]] = Listeners()
-        self._trust: object = None
-        """The trust at the last `update`; None makes the next `update` run in full."""
-        self._everybody: dict[str, Member] | None = None
-        self.rules: tuple[ServiceRule, ...] = ()
-        """The rules of all plugins by which tags imply services."""
-        self.serves_when_all_fail = False
-        """The setting `serve_when_all_fail`: whether critical instances are served if their service
-        has no healthy one. `reloaded` applies a change."""
-        self._failing: FailingServices | None = None
-        self.failing: frozenset[str] = frozenset()
-        """With that setting, the services without a healthy instance, in the last trusted view."""
+    `trust` returns a `Trust` or a bool; `update` must be called when that has changed.
+    """
+
+    source: MemberSource
+    trust: Callable[[], object]
+    open: dict["Watch", None] = {}
+    reload_listeners: Listeners[[]] = field(default_factory=Listeners)
+    _trust: object = None
+    """The trust at the last `update`; None makes the next `update` run in full."""
+    _everybody: dict[str, Member] | None = None
+    rules: tuple[ServiceRule, ...] = ()
+    """The rules of all plugins by which tags imply services."""
+    serves_when_all_fail: bool = False
+    """The setting `serve_when_all_fail`: whether critical instances are served if their service
+    has no healthy one. `reloaded` applies a change."""
+    _failing: FailingServices | None = None
+    failing: frozenset[str] = frozenset()
+    """With that setting, the services without a healthy instance, in the last trusted view."""
 
     def everybody(self) -> Mapping[str, Member]:
         """Return all members as of the last `update`; the watches share these values."""

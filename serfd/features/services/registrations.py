@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Container, Iterable, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -21,6 +22,7 @@ T = TypeVar("T")
 _log = logging.getLogger("serfd.services")
 
 
+@dataclass(eq=False, repr=False)
 class Registrations:
     """Unites the instances that the configuration declares, programs register and plugins provide.
 
@@ -28,10 +30,11 @@ class Registrations:
     raises an error has changed nothing.
     """
 
-    def __init__(self, node: RunningNode, changed: Callable[[], None]) -> None:
+    _node: RunningNode
+    _changed: Callable[[], None]
+
+    def __post_init__(self) -> None:
         """`changed` is called after each change of `defined` or of a plugin's own verdicts."""
-        self._node = node
-        self._changed = changed
         self._ip = ""
         """The node's IP address, as the URLs of the checks in `defined` have it."""
         self._configured = Definitions()
@@ -45,7 +48,7 @@ class Registrations:
         self._last_checked_for_room = self.instances
         """Kept because these instances are usually taken next."""
         # This one has no file; `resume` replaces it.
-        self._last_provisions = LastProvisions(node, None, self.provisions, self._refresh)
+        self._last_provisions = LastProvisions(self._node, None, self.provisions, self._refresh)
 
     def resume(self, state_dir: Path | None) -> None:
         """Read what plugins had provided before a restart of serfd. Call `declare` next."""

@@ -6,6 +6,7 @@ balancers get no instance that has not passed its checks.
 
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import InitVar, dataclass
 from math import inf
 from typing import NamedTuple
 
@@ -27,27 +28,24 @@ class _UnattendedSince(NamedTuple):
     """The same moment on the reactor's clock, which no correction of the date affects."""
 
 
+@dataclass(eq=False, repr=False)
 class ReturnLimit:
     """Times the unattended withdrawals, and reports those that are overdue as outages."""
 
-    def __init__(
-        self,
-        node: RunningNode,
-        maintenance: Maintenance,
-        returns: Returns,
-        expired: Callable[[], None],
-    ) -> None:
+    _node: RunningNode
+    _maintenance: Maintenance
+    _returns: Returns
+    expired: InitVar[Callable[[], None]]
+
+    def __post_init__(self, expired: Callable[[], None]) -> None:
         """`expired` is called when a withdrawal becomes overdue, and must lead to `review`."""
-        self._node = node
-        self._maintenance = maintenance
-        self._returns = returns
         self.timeout = inf
         """The setting `return_timeout` in seconds; infinite until the daemon has set it."""
         self._beginnings: dict[str, _UnattendedSince] = {}
         """The beginning of each unattended withdrawal, under the key that `_key` returns."""
         self._overdue: set[str] = set()
-        self._timer = Timer(node.reactor, expired)
-        self._problems = ProblemSet(node.report_problem)
+        self._timer = Timer(self._node.reactor, expired)
+        self._problems = ProblemSet(self._node.report_problem)
 
     def resume(self, dates: Mapping[str, float]) -> None:
         """Continue with what `dates` returned before a restart. A future date counts as now."""

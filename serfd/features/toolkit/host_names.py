@@ -3,6 +3,7 @@
 import socket
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
 from threading import Lock, Thread
@@ -18,6 +19,7 @@ KEPT_FOR = 30.0
 """Seconds after which a name that has an address is looked up again."""
 
 
+@dataclass(eq=False, repr=False)
 class HostNames:
     """Caches the addresses of the host names in one generated file.
 
@@ -26,13 +28,10 @@ class HostNames:
     while its servers are silent.
     """
 
-    def __init__(
-        self,
-        look_up: Callable[..., Any] = socket.getaddrinfo,
-        now: Callable[[], float] = time.monotonic,
-    ) -> None:
-        self._getaddrinfo = look_up
-        self._now = now
+    _getaddrinfo: Callable[..., Any] = socket.getaddrinfo
+    _now: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
         self._lock = Lock()
         self._addresses: dict[str, str] = {}
         """The names in use, each with its address; empty if it has none."""

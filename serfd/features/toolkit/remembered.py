@@ -5,24 +5,27 @@ elsewhere. `FileMembers` adds them to a generated file whose `statuses` include 
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 
 from serfd.events import Member
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
 
+@dataclass(eq=False, repr=False)
 class Remembered:
     """Completes a list that has failed members, so that a restart does not drop a dead host.
 
     A member that has just returned may still be here for a moment, so the member list comes first.
     """
 
-    def __init__(self, agent: PluginAgent, changed: Callable[[], object]) -> None:
+    _agent: PluginAgent
+    _changed: Callable[[], object]
+
+    def __post_init__(self) -> None:
         """`changed` is called soon after each change, until `close` or the plugin's stop."""
-        self._agent = agent
-        self._changed = changed
         self._by_name: Mapping[str, Member] | None = None
-        self.close = agent._while_running(
-            lambda: agent._agent.outages.follow_remembered(self._outdate)
+        self.close = self._agent._while_running(
+            lambda: self._agent._agent.outages.follow_remembered(self._outdate)
         )
 
     @property

@@ -1,6 +1,7 @@
 """`RunProgress`: tells a drain whether a run has succeeded with its change."""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from serfd.agent.view.selection import Selection
@@ -37,13 +38,15 @@ def service_names(service: str | Sequence[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(name.lower() for name in names if name))
 
 
+@dataclass(eq=False, repr=False)
 class RunProgress:
     """Numbers the runs that its owner, a `Runs`, reports, and is the reader that drains await."""
 
-    def __init__(self, agent: PluginAgent, is_current: Callable[[], bool]) -> None:
+    _agent: PluginAgent
+    _is_current: Callable[[], bool]
+
+    def __post_init__(self) -> None:
         """`is_current` says whether the latest run has read the members as they are now."""
-        self._agent = agent
-        self._is_current = is_current
         self._phrases = Phrases("", "", "")
         self._tags: Mapping[str, str] = {}
         self._reader_closers: dict[str, Callable[[], None]] = {}
@@ -53,11 +56,11 @@ class RunProgress:
         self._why_held = ""
         self._why_old_list = ""
         self._names_in_old_list: Collection[str] | None = None
-        self.changes = Wakeup(agent.reactor)
+        self.changes = Wakeup(self._agent.reactor)
         """To be woken when the result of `is_current` may have changed."""
         # The code that uses this object may replace the next two functions.
         self.can_change: Callable[[str], bool] = lambda member: (
-            member == agent.name or self.has_tags(member)
+            member == self._agent.name or self.has_tags(member)
         )
         """Says whether a drain of a member, or of one of its instances, matters to a run."""
         self.is_unlisted: Callable[[str], bool] = lambda _: False

@@ -7,6 +7,7 @@ place.
 """
 
 from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass
 from enum import Enum, auto
 from math import inf
 from typing import Any
@@ -40,15 +41,15 @@ class _Work(Enum):
     """Running for the last time."""
 
 
+@dataclass(eq=False, repr=False)
 class Runs:
     """Starts one run at a time, merges the changes that wait, and repeats a run when asked to."""
 
-    def __init__(
-        self,
-        agent: PluginAgent,
-        run: Callable[[], Coroutine[Any, Any, float | None]],
-        inputs: Callable[[], object],
-    ) -> None:
+    _agent: PluginAgent
+    _run: Callable[[], Coroutine[Any, Any, float | None]]
+    _inputs: Callable[[], object]
+
+    def __post_init__(self) -> None:
         """Nothing runs before `start`.
 
         Args:
@@ -57,17 +58,17 @@ class Runs:
                 to be repeated even if nothing changes, or None.
             inputs: returns a value that differs whenever a run might have another result.
         """
-        self._agent = agent
-        self._run = run
-        self._inputs = inputs
+        self._now: Callable[[], float] = self._agent.reactor.seconds
         self.subject = ""
         """What is kept in step, for the log and the testing kit."""
         self.wait = WAIT
         self.wait_max = WAIT_MAX
-        self.progress = RunProgress(agent, lambda: self._inputs_of_latest_run == inputs())
+        self.progress = RunProgress(
+            self._agent, lambda: self._inputs_of_latest_run == self._inputs()
+        )
         self._inputs_of_latest_run: object = None
         """None while changes are not followed."""
-        self._timer = Timer.in_plugin(agent, self._start_work)
+        self._timer = Timer.in_plugin(self._agent, self._start_work)
         self._is_repeating = False
         """Whether the timer is set for a repetition, and not for a change."""
         self._held_off_until = -inf
@@ -75,7 +76,7 @@ class Runs:
         self._work = _Work.NONE
         self._running: Deferred[Any] | None = None
         self._last_run = Waiters[None]()
-        self._end_report = agent.report_unfinished(self._unfinished)
+        self._end_report = self._agent.report_unfinished(self._unfinished)
 
     @property
     def is_following(self) -> bool:
@@ -102,7 +103,7 @@ class Runs:
         """The latest time for the next run; -inf if at most a distant repetition is planned."""
         if self._first_unread_change_at is not None:
             return self._first_unread_change_at + self.wait_max
-        is_soon = self._timer.due <= self._agent.reactor.seconds() + self.wait
+        is_soon = self._timer.due <= self._now() + self.wait
         return self._timer.due if is_soon else -inf
 
     def start(self) -> None:
@@ -124,14 +125,14 @@ class Runs:
 
     def changed(self) -> None:
         """Run once the members have stopped changing."""
-        now = self._agent.reactor.seconds()
+        now = self._now()
         if self._first_unread_change_at is None:
             self._first_unread_change_at = now
         self._schedule(max(0.0, min(self.wait, self._first_unread_change_at + self.wait_max - now)))
 
     def hurry(self) -> None:
         """Begin the run that `begins_by` announces now, or right after the one under way."""
-        now = self._agent.reactor.seconds()
+        now = self._now()
         # A run under way must end first, so the next one gets up to `WAIT_MAX` to begin.
         latest = now + WAIT_MAX if self.is_running else now
         if self.begins_by > latest:
@@ -145,7 +146,7 @@ class Runs:
 
     def hold_off(self, seconds: float) -> None:
         """Begin no run for so many seconds, even if the members change."""
-        self._held_off_until = self._agent.reactor.seconds() + seconds
+        self._held_off_until = self._now() + seconds
 
     def suspend(self) -> None:
         """Cancel the run that is under way, and begin none until the next `start`."""
@@ -192,7 +193,7 @@ class Runs:
 
     def _start_work(self) -> None:
         match self._work:
-            case _Work.NONE if self._agent.reactor.seconds() < self._held_off_until:
+            case _Work.NONE if self._now() < self._held_off_until:
                 # Put off until the end of `hold_off`. That is a retry, which `_unfinished` ignores.
                 self._is_repeating = True
                 self._timer.set_at(self._held_off_until)

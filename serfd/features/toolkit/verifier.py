@@ -7,6 +7,7 @@ shows the digest of the current file.
 
 import re
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -69,12 +70,16 @@ def url_in(verify: Command) -> Url | None:
         raise ValueError("verify is not of the form http://HOST[:PORT]/PATH") from None
 
 
+@dataclass(eq=False, repr=False)
 class Verifier:
     """Holds back drains, asks for reloads and lists a problem until a program uses its file."""
 
-    def __init__(
-        self, agent: PluginAgent, *, hold: Callable[[str], None], reload: Callable[[], None]
-    ) -> None:
+    _agent: PluginAgent
+    _: KW_ONLY
+    hold: Callable[[str], None]
+    reload: Callable[[], None]
+
+    def __post_init__(self) -> None:
         """Nothing is asked before `expect`.
 
         Args:
@@ -82,23 +87,20 @@ class Verifier:
             hold: is told why drains have to wait, or the empty string if they need not.
             reload: repeats the reload, if the file has such a command.
         """
-        self._agent = agent
-        self._hold = hold
-        self._reload = reload
-        self._problem = ProblemSlot(agent.report_problem)
+        self._problem = ProblemSlot(self._agent.report_problem)
         self._question: VersionQuestion | None = None
         self._asking: Deferred[None] | None = None
         self._tls: SSLContext | None = None
         self._repeated_reloads = 0
         self._behind_since = inf
         """Since when all answers have shown another version than the file's."""
-        self._silence_timer = Timer.in_plugin(agent, self._warn_of_silence)
+        self._silence_timer = Timer.in_plugin(self._agent, self._warn_of_silence)
         """Is set while the program is asked in vain. It stands still during a reload."""
         self._silence_left_at_reload = inf
         self._is_silent = False
         """Whether that timer has run out, so that drains no longer wait for an answer."""
         self._why_silent = ""
-        agent.at_stop(self.pause)
+        self._agent.at_stop(self.pause)
 
     def expect(self, question: VersionQuestion) -> None:
         """Ask from now on whether the program uses this version of the file."""
@@ -115,7 +117,7 @@ class Verifier:
             self._repeated_reloads = 0
             # Drains wait for the new version, unless the program has stopped answering anyway.
             if not self._is_silent:
-                self._hold(f"{question.target} is not yet in use")
+                self.hold(f"{question.target} is not yet in use")
         if self._asking is None:
             self._asking = Deferred.fromCoroutine(self._follow(question))
             _ = self._asking.addErrback(Failure.trap, CancelledError)
@@ -158,7 +160,7 @@ class Verifier:
                 if now() >= reload_at:
                     self._repeated_reloads += 1
                     reload_at = inf
-                    self._reload()
+                    self.reload()
                 reload_at = min(reload_at, now() + RELOAD_AGAIN.pause(self._repeated_reloads + 1))
                 pause = min(pause, max(0.0, reload_at - now()))
             await self._agent.sleep(pause)
@@ -206,7 +208,7 @@ class Verifier:
         problem = NodeProblem(
             "file", cause, remedy, subject=question.target, is_outage=lasted >= OUTAGE_AFTER
         )
-        self._hold(cause)
+        self.hold(cause)
         # A program needs a moment to load the file, so a short delay is no problem.
         self._list(problem if lasted >= min(question.timeout, OUTAGE_AFTER) else None)
 
@@ -222,7 +224,7 @@ class Verifier:
     def _settle(self, problem: NodeProblem | None) -> None:
         """Let drains go on, because the program is not known to use another version."""
         self._behind_since = inf
-        self._hold("")
+        self.hold("")
         self._list(problem)
 
     def _list(self, problem: NodeProblem | None) -> None:

@@ -102,7 +102,7 @@ class DurableMailbox(Mailbox):
         # a new event, so it is removed.
         passed = {key: mark for key, mark in marks.items() if mark.ltime < intake.next_ltime}
         self.journal.change(dict.fromkeys(marks.keys() - passed.keys()))
-        self._held = HeldEvents(self._next_key, passed)
+        self._held = HeldEvents(self.next_key, passed)
         # Only held events have marks so far. So this must come before `expect_replay` adds more.
         self._were_coalescing = set(filter(self._held.is_repeat, stored))
         # Peers may also replay the stored events that a kill has kept out of Serf's snapshot.
@@ -116,7 +116,7 @@ class DurableMailbox(Mailbox):
     def keep(self, keeping: Keeping) -> None:
         """Store from now on what the plugin's options ask for, which a reload may change."""
         before, self._keeping = self._keeping, keeping
-        self._is_stored = keeping.user_events or keeping.changes
+        self.is_stored = keeping.user_events or keeping.changes
         self._held.may_repeat = keeping.is_durable
         entries: dict[int | FateOf, Pending | Fate | None] = {}
         for key, event in self._rows.items():

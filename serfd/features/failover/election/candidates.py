@@ -11,6 +11,7 @@ different voters, and each get a quorum.
 
 import math
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from heapq import nlargest
 
 from serfd.events import STICKY, UNFIT, Event, Member, MemberEvent, MemberEventKind, Status
@@ -30,32 +31,28 @@ def key_text(key: str | bytes) -> str:
     return key if isinstance(key, str) else key.decode("utf-8", "surrogateescape")
 
 
+@dataclass(eq=False, repr=False)
 class Candidates:
     """Picks the voters for each key, and puts its candidates in order (leases.md §1)."""
 
-    def __init__(
-        self,
-        agent: PluginAgent,
-        rules: ElectionRules,
-        changed: Callable[[], None],
-        own_tags_changed: Callable[[], None],
-    ) -> None:
+    _agent: PluginAgent
+    _rules: ElectionRules
+    _changed: Callable[[], None]
+    _own_tags_changed: Callable[[], None]
+
+    def __post_init__(self) -> None:
         """`changed` is called when the voters or the order of any key may have changed."""
-        self._agent = agent
-        self._rules = rules
-        self._terms = rules.terms
-        self._minds_maintenance = rules.minds_maintenance
-        self._changed = changed
-        self._own_tags_changed = own_tags_changed
+        self._terms = self._rules.terms
+        self._minds_maintenance = self._rules.minds_maintenance
         self.is_released = False
         """Whether this node has given up everything."""
         self._electable: frozenset[str] = frozenset()
         self._electable_until = -math.inf
-        self._newcomers = Newcomers(agent, rules.terms)
-        self._index = VoterIndex(agent, rules, self._invalidate)
+        self._newcomers = Newcomers(self._agent, self._rules.terms)
+        self._index = VoterIndex(self._agent, self._rules, self._invalidate)
         self._unsubscribes = [
-            agent.follow(self._happened),
-            agent.on_trust_change(self._trust_changed),
+            self._agent.follow(self._happened),
+            self._agent.on_trust_change(self._trust_changed),
             self._index.close,
         ]
 

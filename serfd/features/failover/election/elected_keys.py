@@ -9,6 +9,7 @@ there is no other candidate, n1 reports why it keeps the key.
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import InitVar, dataclass
 from typing import NamedTuple
 
 from serfd.events import UNFIT
@@ -37,20 +38,17 @@ class _Key(NamedTuple):
     """When `owner` got the key, on the reactor's clock; None if this node did not see that."""
 
 
+@dataclass(eq=False, repr=False)
 class ElectedKeys:
     """Reports the keys of one `Owners`, which no operator can move, and follows drains."""
 
-    def __init__(
-        self,
-        agent: PluginAgent,
-        rules: ElectionRules,
-        changed: Callable[[], None],
-        has_newcomer: Callable[[], bool],
-    ) -> None:
+    _agent: PluginAgent
+    rules: InitVar[ElectionRules]
+    _changed: Callable[[], None]
+    _has_newcomer: Callable[[], bool]
+
+    def __post_init__(self, rules: ElectionRules) -> None:
         """`changed` is called when a drain has begun or ended. A drain waits for newcomers."""
-        self._agent = agent
-        self._changed = changed
-        self._has_newcomer = has_newcomer
         # Reports carry this in place of a lease's key. It tells apart two resources with the same
         # name whose `Owners` have different `tags` or `prefer`.
         self._scope = hash_of(rules.scope).to_bytes(8)

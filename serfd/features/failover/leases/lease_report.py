@@ -5,6 +5,7 @@ An operator's moves and drains reach the lease through it, as an `Order`.
 
 import math
 from collections.abc import Callable
+from dataclasses import InitVar, dataclass
 
 from serfd.base.problems import printable
 from serfd.features.failover.leases.circumstances import Circumstances
@@ -15,21 +16,22 @@ from serfd.features.failover.protocol.terms import Phase, View, Work
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
 
+@dataclass(eq=False, repr=False)
 class LeaseReport:
     """Builds the `Report` of one lease, and passes it to the daemon whenever it has changed."""
 
-    def __init__(
-        self, agent: PluginAgent, name: str, key: bytes, session: Session, facts: Circumstances
-    ) -> None:
+    agent: InitVar[PluginAgent]
+    _name: str
+    _key: bytes
+    _session: Session
+    _facts: Circumstances
+
+    def __post_init__(self, agent: PluginAgent) -> None:
         self._plugin = agent.plugin
-        self._name = name
-        self._key = key
         self._resources = agent.resources
-        self._session = session
-        self._state = session.state
-        self._overrides = session.overrides
-        self._known = session.state.known
-        self._facts = facts
+        self._state = self._session.state
+        self._overrides = self._session.overrides
+        self._known = self._session.state.known
         self._session_number = 0
         self._unsubscribe: Callable[[], None] | None = None
         self._last_report: Report | None = None

@@ -9,6 +9,8 @@ A plugin's own process ends with the reload, so this object lives in the daemon.
 
 from typing import Literal, NamedTuple
 
+from msgspec import Struct
+
 Mark = Literal["given up", "comparing"]
 """This node has given a resource up and not started it since; or its scores were still being
 compared when this node last held it."""
@@ -23,12 +25,11 @@ class Inheritance(NamedTuple):
     """Whether this node held because an operator had moved the resource here."""
 
 
-class Inheritances:
+class Inheritances(Struct, eq=False):
     """One for each resource that this node has recently let go of, by plugin and key."""
 
-    def __init__(self) -> None:
-        self._left: dict[tuple[str, str], Inheritance] = {}
-        self._marks: set[tuple[Mark, str, str]] = set()
+    _left: dict[tuple[str, str], Inheritance] = {}
+    _marks: set[tuple[Mark, str, str]] = set()
 
     def leave(self, plugin: str, key: str, inheritance: Inheritance, *, now: float) -> None:
         """Remember that a plugin lets go of a resource."""

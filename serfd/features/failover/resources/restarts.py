@@ -14,22 +14,26 @@ If n1 does not return, n2 takes over after the 30 s. The voters end the wait at 
 is forced to (`protocol/extensions/leases/voter.py`).
 """
 
+from dataclasses import dataclass
+
 from serfd.features.failover.leases.lease import Lease
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
 
+@dataclass(eq=False, repr=False)
 class RestartWait:
     """Carries out the setting `wait_for_restart`, as one more user of the lease."""
 
-    def __init__(self, agent: PluginAgent, lease: Lease) -> None:
-        self._agent = agent
-        self._lease = lease
+    _agent: PluginAgent
+    _lease: Lease
+
+    def __post_init__(self) -> None:
         self._was_held = self._awaits_last_stop = False
         self._has_ended_old_request = False
         """Whether the request of an earlier daemon has served its purpose."""
         # A lease ends an earlier daemon's request only when all its users have "acted". So this
         # keeps that request standing until `update` says otherwise (step 3).
-        lease.set_acted(self, has_acted=False)
+        self._lease.set_acted(self, has_acted=False)
 
     def update(self, *, is_running: bool, has_failing_check: bool) -> None:
         """Call it after each change of the lease or the resource, before the resource stops."""

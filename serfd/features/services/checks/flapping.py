@@ -1,6 +1,7 @@
 """`Flapping`: reports a check that keeps failing and recovering."""
 
 from collections import deque
+from dataclasses import dataclass
 
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.features.services.checks.check import CheckOwner
@@ -11,15 +12,17 @@ FALLS_TIME = 600.0
 """A check that has turned critical this often within that many seconds is flapping."""
 
 
+@dataclass(eq=False, repr=False)
 class Flapping:
     """Lists a problem while one check keeps failing, even at the moments when it passes."""
 
-    def __init__(self, agent: CheckOwner, name: str) -> None:
-        self._agent = agent
-        self._name = name
+    _agent: CheckOwner
+    _name: str
+
+    def __post_init__(self) -> None:
         self._falls: deque[float] = deque(maxlen=FALLS)
-        self._problem = ProblemSlot(agent.report_problem)
-        self._end = Timer.in_plugin(agent, self.stop)
+        self._problem = ProblemSlot(self._agent.report_problem)
+        self._end = Timer.in_plugin(self._agent, self.stop)
 
     def fell(self, note: str) -> None:
         """Note that the check has turned critical; `note` is its output."""

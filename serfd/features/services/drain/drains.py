@@ -4,6 +4,7 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any
 
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
@@ -23,13 +24,12 @@ WAIT_TIME_MAX = 2 * 86_400.0
 """The highest allowed value of `timeout`, `delay` and `healthy_for`, in seconds."""
 
 
-class Drains:
+class Drains(Struct, eq=False):
     """Runs this node's drains and returns, and answers questions about those of other members."""
 
-    def __init__(self, context: DrainContext) -> None:
-        self._context = context
-        self._waits: dict[int, DrainWait] = {}
-        self._running: set[Deferred[DrainState]] = set()
+    _context: DrainContext
+    _waits: dict[int, DrainWait] = {}
+    _running: set[Deferred[DrainState]] = set()
 
     def drain(
         self,

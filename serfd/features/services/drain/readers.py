@@ -1,6 +1,7 @@
 """`Readers`: tells a draining member whether this node has stopped using its instances."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from typing import NamedTuple, TypeAlias
@@ -88,15 +89,15 @@ def _shared_work(jobs: Mapping[_Reader, _Job]) -> tuple[str, ...]:
     return tuple(hashes) if len(hashes) <= SHARED_MAX else ()
 
 
+@dataclass(eq=False, repr=False)
 class Readers:
     """Announces which services this node reads, and confirms drains that it has applied."""
 
-    def __init__(
-        self, node: RunningNode, watches: Watches, plugins: Callable[[], Sequence[PluginStats]]
-    ) -> None:
-        self._node = node
-        self._plugins = plugins
-        self._watches = watches
+    _node: RunningNode
+    _watches: Watches
+    _plugins: Callable[[], Sequence[PluginStats]]
+
+    def __post_init__(self) -> None:
         self._services_by_plugin: dict[str, set[str]] = {}
         """A stopped plugin keeps its entry, because the program that it has configured, such as a
         proxy, goes on using those services."""
@@ -107,9 +108,9 @@ class Readers:
         self._requests: dict[tuple[str, Apply], _Request] = {}
         self._jobs: dict[int, _Job] = {}
         self._numbers = count()
-        self._timer = Timer(node.reactor, self._review_all)
+        self._timer = Timer(self._node.reactor, self._review_all)
         self._requests_with_news: dict[_Request, None] = {}
-        self._report_timer = Timer(node.reactor, self._review_reported)
+        self._report_timer = Timer(self._node.reactor, self._review_reported)
         self._last_index = _Index(())
 
     # For the plugins' host, and for RPC.

@@ -10,6 +10,7 @@ can vouch for makes the result unknown. docs/spec/outcomes.md has the rules.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import KW_ONLY, InitVar, dataclass
 from enum import StrEnum
 from math import inf
 from typing import NamedTuple
@@ -88,30 +89,26 @@ class _Respondent(Struct, eq=False):
         )
 
 
+@dataclass(eq=False, repr=False)
 class OutcomeTally:
     """Collects the answers about one event, round by round. Times are monotonic seconds."""
 
-    def __init__(
-        self,
-        now: float,
-        *,
-        plugin: str,
-        known: Collection[str] | None,
-        is_chosen: bool = False,
-        since: float | None = None,
-    ) -> None:
+    _now: float
+    _: KW_ONLY
+    plugin: str
+    known: Collection[str] | None
+    is_chosen: bool = False
+    since: InitVar[float | None] = None
+
+    def __post_init__(self, since: float | None) -> None:
         """Begin at `now`, before the event is sent. Only `plugin` counts, or with "" every plugin.
 
         `known` has the members so far. It is None if that list may be incomplete: nobody is new.
         `is_chosen`: the event is for chosen members, so each must have a handler. With `since`, it
         was sent earlier, and the outcomes of that many seconds before `now` count.
         """
-        self._began = now - (since or 0.0)
+        self._began = self._now - (since or 0.0)
         self._is_past = since is not None
-        self._is_chosen = is_chosen
-        self._now = now
-        self._plugin = plugin
-        self._known = known
         self._members: dict[str, _Respondent] = {}
         self._settled: set[str] = set()
         """The members that have given their last word."""
@@ -155,7 +152,7 @@ class OutcomeTally:
         just_left = {name for name, seconds in attendance.left.items() if seconds < RETURN_TIME}
         absent = attendance.down | attendance.gone | just_left
         for name in (answers.keys() | absent) - self._members.keys():
-            is_new = self._known is not None and name not in self._known
+            is_new = self.known is not None and name not in self.known
             self._members[name] = _Respondent(is_new)
         for name in self._members.keys() - self._settled:
             member = self._members[name]
@@ -215,10 +212,10 @@ class OutcomeTally:
         """Replace a member's outcomes with an answer, but keep final ones and note lost runs."""
         outcomes = {}
         for outcome in answer:
-            if not self._plugin or outcome.plugin in ("", self._plugin):
+            if not self.plugin or outcome.plugin in ("", self.plugin):
                 outcomes[outcome.plugin] = self._since_send(outcome)
         # A member that cannot read its drop-ins does not know whether this plugin is among them.
-        if self._plugin and self._plugin not in outcomes:
+        if self.plugin and self.plugin not in outcomes:
             outcomes |= {
                 outcome.plugin: outcome for outcome in answer if outcome.plugin == _DROP_IN_DIR
             }
@@ -306,12 +303,12 @@ class OutcomeTally:
         """Yield a row for each run of a plugin that counts, even if its outcome is final."""
         for name, answer in answers.items():
             for outcome in _as_outcomes(answer):
-                if outcome.state is State.RUNNING and self._plugin in ("", outcome.plugin):
+                if outcome.state is State.RUNNING and self.plugin in ("", outcome.plugin):
                     yield OutcomeRow(name, outcome)
 
     def _lacks_handler(self, states: set[State]) -> bool:
         """Return whether a chosen member has no handler, or nobody is known to have had one."""
-        if self._is_chosen:
+        if self.is_chosen:
             return State.NONE in states
         may_have_run = self._has_lost_run() or (self._is_past and states & _UNSEEN)
         return not (may_have_run or states & {State.HANDLED, State.ELSEWHERE})
@@ -327,7 +324,7 @@ class OutcomeTally:
         """Return whether the only plugin that counts has `once` everywhere, and has succeeded."""
         # Rows about whole members are left out: after that one call, absent ones do not matter.
         outcomes = [row.outcome for row in self.rows if row.outcome.plugin]
-        if not self._plugin or not all(outcome.once for outcome in outcomes):
+        if not self.plugin or not all(outcome.once for outcome in outcomes):
             return False
         return bool(_plugins_in(outcomes, State.HANDLED))
 

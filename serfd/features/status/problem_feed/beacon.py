@@ -7,6 +7,7 @@ has no problem.
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 from zlib import crc32
 
@@ -73,18 +74,20 @@ class _Known(NamedTuple):
         return max(0.0, self.last_seen - self.began_at) >= delay_of(self.problem)
 
 
+@dataclass(eq=False, repr=False)
 class Beacon:
     """Keeps this node's `Signs` up to date."""
 
-    def __init__(self, agent: Agent, signs: "ProblemSigns") -> None:
-        self._agent = agent
-        self._signs = signs
+    _agent: Agent
+    _signs: "ProblemSigns"
+
+    def __post_init__(self) -> None:
         self._last_reading: dict[tuple[str, str], _Known] = {}
         self._last_causes: dict[tuple[str, str], tuple[str, float]] = {}
         """By plugin and name, the last `due_to` of a resource's outage, and when it was read."""
         self._listeners: Counter[str] = Counter()
-        self._timer = Timer(agent.reactor, self._look)
-        self._no_room = ProblemSlot(agent.report_problem)
+        self._timer = Timer(self._agent.reactor, self._look)
+        self._no_room = ProblemSlot(self._agent.report_problem)
         self._last_trust = Trust.JOINING
         self._is_stopped = False
 
