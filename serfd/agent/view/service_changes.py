@@ -167,6 +167,8 @@ class ServiceChanges:
             if is_quiet or now >= self._first_failure + GATHER_MAX:
                 due, self._unreported_failures = due | self._unreported_failures, set()
             else:
+                # A new timer, because the testing kit replaces `clock` while it holds the hooks.
+                self._timer = Timer(self.clock, self._report_changes)
                 self._timer.set(QUIET_TIME)
         return due
 
