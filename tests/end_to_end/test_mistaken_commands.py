@@ -28,6 +28,8 @@ MISTAKES = [
     ("event deploy -coalesce=false", 1, "Nothing was sent: put -coalesce before"),
     ("event deploy -nodes=web1", 1, "Nothing was sent: put -node before"),
     ("event deploy --mode=fast", 0, ""),
+    ("event deploy --nodeps", 0, ""),
+    ("event deploy -pluign=web", 1, "Nothing was sent: put -plugin before"),
     ("event -- deploy -nodes=web1", 0, ""),
     ("event deploy -x", 0, ""),
     ("event -node wbe2 deploy", 1, "there is no member 'wbe2'"),
