@@ -183,17 +183,18 @@ def test_an_id_is_valid_until_the_deadline_and_only_on_its_connection(connect, c
 def test_queries_that_may_be_answered_are_limited(serve, cluster, agent, clock, lines):
     factory = serve()
     client = Client(factory, cluster).shake_hands()
-    client.ask("stream", {"Type": "query"})
+    client.ask("stream", {"Type": "query"}, seq=2)
     query_from_n2(cluster, timeout=20)
     for number in range(PENDING_MAX + 2):
         agent.publish(query(number=number, deadline=10))
     assert ids(client.received()) == list(range(1, PENDING_MAX + 1))
     warned = "Dropping events to client: 127.0.0.1:47080: it does not respond to queries"
     assert lines.count(f"[WARN] agent.ipc: {warned}") == 1
-    assert factory.clients.subscriptions.records_dropped == 3
     clock.advance(10)
     agent.publish(query(deadline=20))
     assert ids(client.received()) == [PENDING_MAX + 1]
+    client.ask("stop", {"Stop": 2})
+    assert lines[-1] == "[INFO] agent.ipc: 127.0.0.1:47080 did not get 3 events"
     assert client.ask("respond", {"ID": 1}) == [OK]
 
 
@@ -269,7 +270,6 @@ def test_the_end_of_a_query_is_never_dropped(serve, cluster, sent_queries, clock
     client.reads_again()
     senders = [body["From"] for body in client.received()[1::2]]
     assert senders == [f"n{n}" for n in range(QUEUED_ANSWERS_MAX)] + [""]
-    assert factory.clients.subscriptions.records_dropped == 5
 
 
 def test_records_wait_for_a_slow_client_up_to_a_limit_then_new_ones_are_dropped(
@@ -287,7 +287,6 @@ def test_records_wait_for_a_slow_client_up_to_a_limit_then_new_ones_are_dropped(
     assert names(other.received()) == [f"e{n}" for n in range(601)]
     warned = "[WARN] agent.ipc: Dropping events to client: 127.0.0.1:47080: it does not read"
     assert lines.count(warned) == 1
-    assert factory.clients.subscriptions.records_dropped == 601 - QUEUED_RECORDS_MAX
     client.reads_again()
     assert names(client.received()) == [f"e{n}" for n in range(QUEUED_RECORDS_MAX)] + ["e600"]
     agent.publish(user("later"))
@@ -305,7 +304,6 @@ def test_waiting_records_are_also_limited_in_bytes(serve, agent):
         agent.publish(user(payload=bytes(1 << 20)))
     client.reads_again()
     assert len(names(client.received())) == QUEUED_BYTES_MAX >> 20
-    assert factory.clients.subscriptions.records_dropped == 16
 
 
 @pytest.mark.parametrize(("records", "size"), [(QUEUED_RECORDS_MAX, 1), (4, 1 << 20)])
@@ -319,7 +317,6 @@ def test_reading_makes_room_for_new_records(records, size, serve, agent):
             agent.publish(user(payload=bytes(size)))
         client.reads_again()
         assert len(names(client.received())) == records
-    assert factory.clients.subscriptions.records_dropped == 0
 
 
 def test_a_client_that_reads_little_gets_the_rest_later(connect, agent):

@@ -314,7 +314,6 @@ def test_a_client_that_does_not_read_gets_only_the_records_that_were_kept(
         agent.publish(UserEvent(number, "deploy", b"x" * 500, coalesce=False))
         clock.advance(0)
     assert client.transport.value() == b""
-    assert factory.wrappedFactory.clients.subscriptions.records_dropped == 5
     assert any("Dropping events to client: 127.0.0.1:47080" in line for line in lines)
     full.resumeProducing()
     client.carry()

@@ -88,8 +88,6 @@ class Mdns:
         self._limited_log = LimitedLog(_log)
         self._failure = ""
         """Why the latest poll failed; empty if it did not."""
-        self.ignored = 0
-        """Packets that were malformed or over a limit."""
 
     def listen(self) -> None:
         """Answer questions from now on.
@@ -231,7 +229,6 @@ class Mdns:
         self.found(batch)
 
     def _ignore(self, source: Any, why: str) -> None:
-        self.ignored += 1
         self._limited_log(
             logging.DEBUG,
             "ignored",

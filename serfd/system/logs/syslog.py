@@ -36,8 +36,6 @@ class Syslog(logging.Handler):
         self._facility = SYSLOG_FACILITIES[facility.upper()]
         self._paths = paths
         self._socket: socket.socket | None = None
-        self.dropped = 0
-        """Lines that were lost."""
         self._unreported_drops = 0
         if not self._connect():
             raise UnavailableError(
@@ -62,7 +60,6 @@ class Syslog(logging.Handler):
             else:
                 self._report_lost()
                 return
-        self.dropped += 1
         self._unreported_drops += 1
 
     def close(self) -> None:

@@ -6,6 +6,7 @@ import socket
 from collections.abc import Callable, Iterator
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.names import dns
@@ -48,6 +49,8 @@ class Node:
             reactor, service, known=lambda: self.known, found=self._found, rng=Random(number),
             **settings,
         )  # fmt: skip
+        # The log has only some of the ignored packets.
+        self.ignore = self.mdns._ignore = Mock(wraps=self.mdns._ignore)
 
     def _found(self, addresses: list[Address]) -> None:
         self.batches.append([str(address) for address in addresses])
@@ -100,10 +103,10 @@ class Network:
 
     def send(self, node: Node, to: Any, *packets: bytes) -> None:
         """Send the packets and a malformed one, and wait until the node has ignored the latter."""
-        before = node.mdns.ignored
+        before = node.ignore.call_count
         for packet in (*packets, MALFORMED):
             self.sender.sendto(packet, to)
-        self.run_until(lambda: node.mdns.ignored > before)
+        self.run_until(lambda: node.ignore.call_count > before)
 
     def run_until_found(self, node: Node) -> None:
         """Let time pass until the node has reported addresses."""
@@ -288,7 +291,7 @@ def test_a_limited_number_of_questions_is_answered_in_a_second(network: Network)
 def test_a_limited_number_of_packets_is_read_in_a_second(network: Network) -> None:
     node = network.node(9)
     network.send(node, GROUP, *[answer_of(*node_records(1)[:2])] * PACKETS_PER_SECOND_MAX)
-    assert node.mdns.ignored == 1  # the malformed one
+    assert node.ignore.call_count == 1  # the malformed one
     network.send(node, GROUP, answer_of(*node_records(2)))
     network.advance(0.2)
     assert node.batches == []
@@ -307,7 +310,7 @@ def test_packets_about_other_services_do_not_count(
     with caplog.at_level(logging.DEBUG):
         others = [other.toStr(), bytes(60)] * (PACKETS_PER_SECOND_MAX // 2 + 5)
         network.send(node, GROUP, *others)
-    assert node.mdns.ignored == 1
+    assert node.ignore.call_count == 1
     [line] = caplog.messages
     assert line.startswith(f"Ignoring a packet from {HOST}: ")
     assert line.endswith(" questions and records, at most 64 expected")

@@ -134,7 +134,7 @@ def test_after_a_restart_of_syslog_it_receives_the_next_line(
     assert server.read().endswith("serf.n1: one\n")
     server.close()
     # A stream may accept a line that is never read.
-    while not syslog.dropped:
+    while not syslog._unreported_drops:
         log.info("lost")
     server = start(kind)
     log.info("two")
@@ -146,17 +146,16 @@ def test_after_a_restart_of_syslog_it_receives_the_next_line(
 
 @BOTH_KINDS
 def test_a_syslog_that_does_not_read_costs_lines_but_no_time(
-    start: Start, kind: socket.SocketKind
+    start: Start, kind: socket.SocketKind, caplog: pytest.LogCaptureFixture
 ) -> None:
     server = start(kind)
     syslog = Syslog("LOCAL0", [server.path])
     sent = 0
-    while not syslog.dropped:
+    while not syslog._unreported_drops:
         sent += 1
         syslog.handle(record("line %d %s", sent, "x" * 1000))
     for _ in range(5):
         syslog.handle(record("lost as well"))
-    lost = syslog.dropped
     lines = server.read()
     syslog.handle(record("the end"))
     lines += server.read()
@@ -166,8 +165,7 @@ def test_a_syslog_that_does_not_read_costs_lines_but_no_time(
     complete = [f"line {n} " + "x" * 1000 for n in range(1, sent)]
     assert found[-1] == "the end"
     assert found[:-1] == complete
-    assert lost == 6
-    assert syslog.dropped == lost
+    assert caplog.messages == ["Log lines lost because syslog did not accept them: 6"]
 
 
 def test_a_line_that_is_too_long_is_cut(start: Start) -> None:
