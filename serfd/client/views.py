@@ -24,7 +24,8 @@ class Follower:
     def __init__(self, session: Session, roster: Roster) -> None:
         self._session = session
         self._roster = roster
-        self._events = Events(session, commands.stream(commands.CHANGES), RECORDS_MAX)
+        self.events = Events(session, commands.stream(commands.CHANGES), RECORDS_MAX)
+        """The stream of changes; closing it ends `next_change`."""
 
     @property
     def members(self) -> list[values.Member]:
@@ -34,20 +35,16 @@ class Follower:
     async def open(self) -> None:
         """Get the list. Raises CannotConnect, RpcError."""
         # Before the list: what changes in between is in the stream.
-        await self._events.__aenter__()
+        await self.events.__aenter__()
         try:
             self._roster.replace(await self._session.ask(commands.members()))
         except BaseException:
-            self._events.close()
+            self.events.close()
             raise
-
-    def close(self) -> None:
-        """End the stream."""
-        self._events.close()
 
     async def next_change(self) -> bool:
         """Wait until the list changes; return False if the stream has ended instead."""
-        async for event in self._events:
+        async for event in self.events:
             if isinstance(event, values.MemberEvent):
                 has_changed = self._roster.apply(event)
             else:
@@ -88,7 +85,7 @@ class View:
 
     async def __aexit__(self, *_: object) -> None:
         """Stop following."""
-        self._follower.close()
+        self._follower.events.close()
         await self._stop()
 
     @property

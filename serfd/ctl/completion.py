@@ -5,19 +5,9 @@ from __future__ import annotations
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
-    from typing import Protocol
 
     from serfd.config.options import Option
-
-    class Command(Protocol):
-        """What a script needs to know of a command: see `serfd.ctl.command_table`."""
-
-        name: str
-        summary: str
-        # The usage text: forms separated by `|`, with fixed words in lower case and placeholders in
-        # upper case.
-        arguments: str
-        options: tuple[Option, ...]
+    from serfd.ctl.command_table import Command
 
 
 _MEMBER_PLACEHOLDER = "NODE"

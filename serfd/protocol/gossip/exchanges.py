@@ -355,13 +355,12 @@ class Exchanges:
     def _failed(self, exchange: Exchange, why: str) -> None:
         """Report that a stream opened by this node brought nothing."""
         match exchange.purpose:
-            case PushPull(join=None):
-                self.symptoms.exchange_failed()
-                self.context.log.warning("State exchange with %s failed: %s", exchange.peer, why)
-            case PushPull(join=run):
-                assert run is not None
+            case PushPull(join=JoinRun() as run):
                 run.failed(f"Failed to join {exchange.peer.host}: {why}")
                 self.join_next(run)
+            case PushPull():
+                self.symptoms.exchange_failed()
+                self.context.log.warning("State exchange with %s failed: %s", exchange.peer, why)
             case StreamTest(_, over):
                 over(why)
             case Inbound() | Probe() | Fetch():

@@ -120,10 +120,6 @@ class MemberTable:
 
     # Rumours.
 
-    def resume(self, incarnation: int) -> None:
-        """Continue after the last incarnation of an earlier life. Call it before `start`."""
-        self.local.incarnation = incarnation
-
     def start(self, now: float) -> Alive:
         """Become alive, at incarnation 1. Return the rumour to spread."""
         self._enter(self.local, State.ALIVE, now)

@@ -37,7 +37,8 @@ class Symptoms:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._listener: Callable[[str, str], None] | None = None
+        self.listener: Callable[[str, str], None] | None = None
+        """Is called with a kind and a sentence for what happens to this node."""
         self.count = 0
         """Grows with each sign that the network may be at fault."""
         self.dropped = 0
@@ -60,10 +61,6 @@ class Symptoms:
         self.running_since = -math.inf
         """When the node began to run. Its first timers are set before its plugins are loaded."""
         self._listener_calls = Bucket(rate=0.2, burst=10)
-
-    def subscribe(self, listener: Callable[[str, str], None]) -> None:
-        """From now on, call `listener` with a kind and a sentence for what happens to this node."""
-        self._listener = listener
 
     def drop(self, what: str, source: Address, why: object) -> None:
         """Count and log input that is dropped. `what`: one of a few fixed words."""
@@ -113,7 +110,7 @@ class Symptoms:
 
         `accusers` are the members that suspected it, in the order in which they were heard.
         """
-        if self._listener is None:
+        if self.listener is None:
             return
         parts = [f"suspected by {accusers[0]}"] if accusers else []
         if accusers[1:]:
@@ -156,5 +153,5 @@ class Symptoms:
         return sorted(host for host, at in self._strangers.items() if at > since)
 
     def _note(self, kind: str, text: str) -> None:
-        if self._listener is not None and self._listener_calls.take(self._context.now):
-            self._context.notify(self._listener, kind, text)
+        if self.listener is not None and self._listener_calls.take(self._context.now):
+            self._context.notify(self.listener, kind, text)

@@ -1,7 +1,5 @@
 """`KnownHosts`: the IP addresses from which a node without a key accepts public senders."""
 
-from collections.abc import Iterable
-
 from serfd.protocol.gossip.peer import socket_address
 from serfd.protocol.serf.members import Members
 from serfd.protocol.serf.missing import MissingMembers
@@ -16,13 +14,10 @@ class KnownHosts:
     def __init__(self, members: Members, missing: MissingMembers) -> None:
         self._members = members
         self._missing = missing
-        self._from_snapshot: set[str] = set()
+        self.from_snapshot: set[str] = set()
+        """The hosts of the members that this node knew before its restart."""
         self._hosts: set[str] = set()
         self._versions = (-1, -1)
-
-    def remember(self, hosts: Iterable[str]) -> None:
-        """Add the hosts of the members that this node knew before its restart."""
-        self._from_snapshot.update(hosts)
 
     def __contains__(self, host: str) -> bool:
         """Whether an IP address is known; IPv4 must be in IPv4 form."""
@@ -32,4 +27,4 @@ class KnownHosts:
             self._hosts = {record.peer.address.host for record in self._members}
             absent = (entry.member for entry in self._missing.by_name.values())
             self._hosts.update(socket_address(member.addr, member.port).host for member in absent)
-        return host in self._hosts or host in self._from_snapshot
+        return host in self._hosts or host in self.from_snapshot

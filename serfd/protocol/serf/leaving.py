@@ -47,7 +47,8 @@ class Leaving:
 
     def __post_init__(self) -> None:
         self.stage = Stage.ALIVE
-        self._command: Command[None] | None = None
+        self._command: Command[None]
+        """Set by `start`."""
 
     def start(self, command: Command[None]) -> None:
         """Leave; `command` finishes when other members had time to pass on that this node left."""
@@ -83,5 +84,4 @@ class Leaving:
     def _done(self) -> None:
         """Other members had time to pass on that this node left."""
         self.stage = Stage.LEFT
-        assert self._command is not None
         self.context.finish(self._command, None)

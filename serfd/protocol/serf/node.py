@@ -82,7 +82,8 @@ class Node(NodeView):
         self.memberlist = layer.memberlist
         self._members = layer.members
         self._notify_changed: Callable[[], None] | None = None
-        self._notify_missing: Callable[[], None] | None = None
+        self.notify_missing: Callable[[], None] | None = None
+        """Is called, by a `Notify`, after each change of the missing members or of the trust."""
         self._notified_missing_version = 0
         context.call_later(REAP_INTERVAL, self._reap)
 
@@ -279,8 +280,8 @@ class Node(NodeView):
             effects.append(Notify(self._notify_changed))
         if has_other_trust or layer.missing.version != self._notified_missing_version:
             self._notified_missing_version = layer.missing.version
-            if self._notify_missing is not None:
-                effects.append(Notify(self._notify_missing))
+            if self.notify_missing is not None:
+                effects.append(Notify(self.notify_missing))
         if layer.snapshot is not None:
             write = layer.snapshot.note(
                 member=layer.membership.clock.time,
@@ -321,10 +322,6 @@ class Node(NodeView):
         changed, self._members.changed = self._members.changed, {}
         self._notify_changed = notify
         return changed or ()
-
-    def follow_missing(self, notify: Callable[[], None]) -> None:
-        """Let a `Notify` call `notify` after each change of the missing members or of the trust."""
-        self._notify_missing = notify
 
     @property
     def member_count(self) -> int:

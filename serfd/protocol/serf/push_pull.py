@@ -206,7 +206,7 @@ class PushPullMerger:
         outage_end = 0
         if joins.is_returning:
             outage_end = joins.outage_ends_at
-            self.events.gave_up(range(self.events.last_released + 1, first))
+            self.events.gave_up(range(self.events.order.last + 1, first))
             self.events.look_for(remote.handled_events, _events_in(remote))
             unhandled = self.events.unhandled(_events_in(remote))
         peer_time = past

@@ -481,7 +481,7 @@ class SerfLayer:
         # A member without any event in its snapshot has missed all that have been sent.
         if past.event_clock or snapshot.was_member:
             self.event_receiver.start_at(past.event_clock + 1)
-        self.memberlist.table.resume(past.incarnation)
+        self.memberlist.local.incarnation = past.incarnation
         places = snapshot.places_to_rejoin(self.memberlist.local.address)
         if places:
             self.memberlist.contact.expect_state()
@@ -492,7 +492,7 @@ class SerfLayer:
             if config.replay_on_join == "restart" and not snapshot.was_member:
                 self.joins.replay_only_in(snapshot.former_cluster)
         self.search.restarted(places)
-        self._known_hosts.remember(address.host for _, address in places)
+        self._known_hosts.from_snapshot = {address.host for _, address in places}
         if places:
             self._context.call_later(0.0, self.rejoin_next)
 

@@ -79,10 +79,12 @@ class EventReceiver:
         self._context = context
         self._memberlist = memberlist
         self.event_filter = EventFilter(context, memberlist)
-        self._order = EventOrder(gave_up=self.gave_up)
-        context.sizes.add("Lamport times of missing events", self._order.held_times, HELD_MAX)
-        self._coalescer = UserCoalescer(coalesce_period, quiescent_period)
-        self.replaced = self._coalescer.replaced
+        self.order = EventOrder(gave_up=self.gave_up)
+        """Holds events back until those before them have arrived, or are given up."""
+        context.sizes.add("Lamport times of missing events", self.order.held_times, HELD_MAX)
+        self.coalescer = UserCoalescer(coalesce_period, quiescent_period)
+        """Holds back the events that `order` has released, if they may coalesce."""
+        self.replaced = self.coalescer.replaced
         self.clock = LamportClock()
         self.seen: RecentRing[tuple[str, bytes]] = RecentRing()
         """Name and payload of the latest events."""
@@ -119,34 +121,19 @@ class EventReceiver:
     @property
     def is_coalescing(self) -> bool:
         """Whether events are held back in order to coalesce them."""
-        return self._coalescer.window.due is not None
-
-    @property
-    def held_from(self) -> int | None:
-        """The first Lamport time of the events that the coalescer holds; None without any."""
-        return self._coalescer.held_from
-
-    @property
-    def held_count(self) -> int:
-        """The number of events that the coalescer would emit now."""
-        return len(self._coalescer)
+        return self.coalescer.window.due is not None
 
     @property
     def emitted_before(self) -> int:
         """The Lamport time before which all events were emitted, or given up."""
         # Events wait in two places: behind a gap, and in the coalescer. None: none waits there.
-        held = (self._order.missing, self._coalescer.held_from)
+        held = (self.order.missing, self.coalescer.held_from)
         return min((ltime for ltime in held if ltime is not None), default=self.clock.time)
-
-    @property
-    def last_released(self) -> int:
-        """The latest Lamport time for which no event is waited any more."""
-        return self._order.last
 
     def recent(self) -> list[tuple[int, list[tuple[str, bytes]]]]:
         """Return the events for this node's state."""
         # A state has no links between events, so a peer would not notice such a gap.
-        hidden_gap = self._order.hidden_gap
+        hidden_gap = self.order.hidden_gap
         return [slot for slot in self.seen if slot[0] <= hidden_gap]
 
     def skip_times(self, last: int) -> None:
@@ -157,7 +144,7 @@ class EventReceiver:
 
     def start_at(self, ltime: int) -> None:
         """Wait for no event before `ltime`."""
-        self._deliver(self._order.start_after(ltime - 1))
+        self._deliver(self.order.start_after(ltime - 1))
 
     def ignore(self, event: UserEvent) -> None:
         """Regard an event as seen, without emitting it."""
@@ -207,7 +194,7 @@ class EventReceiver:
         Events are kept only in memory, so a peer that has restarted too has only their digests.
         """
         # `gave_up` counts the events that are too old for any member to keep.
-        after = max(self._order.last, self.clock.time - RING_SIZE - 1)
+        after = max(self.order.last, self.clock.time - RING_SIZE - 1)
         lacking = self.handled.lacking(handled, after=after).difference(self._in_order)
         if lacking:
             lacking.difference_update(map(event_digest, kept))
@@ -236,23 +223,23 @@ class EventReceiver:
             return False
         digest = event_digest(event)
         self._in_order[digest] = is_fetched
-        self._order.arrived(digest)
+        self.order.arrived(digest)
         is_new = digest not in self.handled
         if is_new:
             self._context.metrics.count_one_of("serf.events", event.name)
             self._unfound.discard(digest)
             previous = linked_digest(link, event.ltime)
             if previous is not None and self._lacks(previous):
-                self._order.wait_for(previous)
+                self.order.wait_for(previous)
         # An event that was handled before a restart still closes its gap in the order.
-        self._deliver(self._order.take(event, has_more=is_fetched))
+        self._deliver(self.order.take(event, has_more=is_fetched))
         return is_new
 
     def gossiped(self, message: UserEventMessage, source: Address, members: Members) -> bool:
         """Do as `heard` does, for an event in a packet from `source`."""
         event = opened(message.ltime, message.name, message.payload, coalesce=message.coalesce)
         # The state that is about to come may have older events of the same sender.
-        self._order.is_paused = self.is_behind
+        self.order.is_paused = self.is_behind
         is_new = self.heard(event, link=message.previous)
         notify = self.notify_from_failed
         if is_new and notify is not None and members.is_failed_at(source):
@@ -271,8 +258,8 @@ class EventReceiver:
     def catch_up(self) -> None:
         """Wait no longer for the first state after a restart: it is merged, or does not come."""
         self.is_behind = False
-        self._order.is_paused = False
-        self._deliver(self._order.release())
+        self.order.is_paused = False
+        self._deliver(self.order.release())
 
     def rejoin_over(self) -> None:
         """No former member is left to try."""
@@ -284,7 +271,7 @@ class EventReceiver:
 
     def is_late(self, ltime: int) -> bool:
         """Whether later events were emitted already."""
-        return ltime <= self._order.last
+        return ltime <= self.order.last
 
     def exchanged(self, *, late: bool) -> None:
         """A state exchange has ended; `late`: it brought new events that are late.
@@ -293,7 +280,7 @@ class EventReceiver:
         further exchanges, the last members would get them only after a minute. Not all at once: at
         first, many members still see those from the other side as failed.
         """
-        self._deliver(self._order.release())
+        self._deliver(self.order.release())
         if late:
             self._pass_on_exchanges_left = PASSED_ON
         # Exchanges that end together would use up the passes for a single further one.
@@ -307,12 +294,12 @@ class EventReceiver:
     def _missing_overdue(self) -> None:
         """An event is missing for too long: ask a member for it, or give it up in the end."""
         if self._members_asked >= ASKED_MAX:
-            self._deliver(self._order.give_up(self._asked_up_to))
+            self._deliver(self.order.give_up(self._asked_up_to))
             return
         # A state has all recent events, so these requests also cover every gap before the newest
         # event that is held now. Those gaps are given up together.
         if not self._members_asked:
-            self._asked_up_to = self._order.newest
+            self._asked_up_to = self.order.newest
         self._context.call_later(ASKED_WAIT, self._missing_overdue)
         if self._ask_rate.take(self._context.now):
             self._members_asked += 1
@@ -324,12 +311,12 @@ class EventReceiver:
 
     def _emit_coalesced(self) -> None:
         self._log_dropped()
-        self._context.effects.extend(map(Emit, self._coalescer.flush()))
+        self._context.effects.extend(map(Emit, self.coalescer.flush()))
         while self._coalescing_digests:
             self.handled.add(self._coalescing_digests.popleft(), at=self._context.now)
 
     def _log_dropped(self) -> None:
-        dropped = self._coalescer.dropped
+        dropped = self.coalescer.dropped
         if not dropped:
             return
         names = [shown(name) for name, _ in dropped.most_common(DROPPED_NAMES_MAX)]
@@ -361,7 +348,7 @@ class EventReceiver:
 
     def _watch_missing(self) -> None:
         """Keep the timer for the first missing event; each missing event gets the full time."""
-        missing = None if self._order.is_paused else self._order.missing
+        missing = None if self.order.is_paused else self.order.missing
         if self._watched_gap == missing:
             return
         self._watched_gap = missing
@@ -384,16 +371,16 @@ class EventReceiver:
             if event.envelope and not self.event_filter.admits(event, digest):
                 # It counts as handled, so that no replay runs it after the tags have changed.
                 self.handled.add(digest, at=self._context.now)
-            elif self._coalescer.take(event, self._context.now):
+            elif self.coalescer.take(event, self._context.now):
                 self._coalescing_digests.append(digest)
-                due = self._coalescer.window.due
+                due = self.coalescer.window.due
                 assert due is not None
                 self._context.timers.call_at(due, self._emit_coalesced)
                 self._context.notify(self.notify_held, event)
             else:
                 # A state does not say whether its events may coalesce, so none does. The deploy
                 # that arrives in one must still not overtake an earlier deploy.
-                if is_fetched and self._coalescer.holds_older(event):
+                if is_fetched and self.coalescer.holds_older(event):
                     self._emit_coalesced()
                 self.handled.add(digest, at=self._context.now)
                 self._context.effects.append(Emit(event))

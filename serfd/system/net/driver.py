@@ -107,7 +107,8 @@ class Driver:
         self._local = self._node.layer.memberlist.local
         self._state = _State.NEW
         self._stopped_because = ""
-        self._udp: IUDPTransport
+        self.udp: IUDPTransport
+        """The packet socket, from `start` on. Another of the same family may replace it."""
         self._publish: Callable[[Event], None]
         self._is_ipv6 = False
         self._links: dict[StreamId, StreamProtocol] = {}
@@ -139,7 +140,7 @@ class Driver:
         """
         assert self._state is _State.NEW
         self._state = _IDLE
-        self._udp = udp
+        self.udp = udp
         self._publish = publish
         self._is_ipv6 = is_ipv6
         self._carry_out()
@@ -154,10 +155,6 @@ class Driver:
         self._watchdog_interval = interval
         self._watchdog_due = self._reactor.seconds()
         self._set_alarm()
-
-    def send_from(self, udp: IUDPTransport) -> None:
-        """Replace the packet socket by another of the same family."""
-        self._udp = udp
 
     def stop(self, reason: str = "the agent is shutting down") -> Deferred[None]:
         """Carry out no more effects, abort all streams, and let commands fail with `reason`.
@@ -418,7 +415,7 @@ class Driver:
             return
         host = map_host(to.host) if self._is_ipv6 else to.host
         try:
-            self._udp.write(data, (host, to.port))
+            self.udp.write(data, (host, to.port))
         except (OSError, ValueError) as error:
             # An unreachable address must not end a round of gossip.
             self.send_errors += 1

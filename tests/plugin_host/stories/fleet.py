@@ -361,7 +361,7 @@ class Fleet(ExitStack):
                 if not (self.setup.durable and life.had_before(event)):
                     life.mailbox.setdefault(event, self.sim.now)
 
-        coalescer = process.node.layer.event_receiver._coalescer
+        coalescer = process.node.layer.event_receiver.coalescer
         take, coalescer.take = coalescer.take, accept
         process.listeners.append(emitted)
 
