@@ -138,7 +138,7 @@ class StreamProtocol(StreamBase):
             # The request is usually there already. If many nodes join at once, the seed then
             # answers them before their gossip competes for the CPU. Should this read find the end
             # of the stream, the reactor finds it again.
-            self.transport.doRead()  # type: ignore[no-untyped-call]
+            self.transport.doRead()
         for data in self._unsent:
             self.transport.write(data)
         self._unsent.clear()
