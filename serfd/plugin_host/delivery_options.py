@@ -120,7 +120,8 @@ class DeliveryOptions:
     def close(self) -> Deferred[Any]:
         """End `keep_events` when the node has stopped, and log what the other plugins miss."""
         # Events that are still being coalesced are missed too.
-        if missed := self._user_events_during_stop + self._agent.event_intake.held_count:
+        receiver = self._agent.event_intake.receiver
+        if missed := self._user_events_during_stop + len(receiver.coalescer):
             for name in self._handlers:
                 stored = self.journals.mailboxes.get(name)
                 if stored is None or not stored.is_stored:
@@ -152,7 +153,7 @@ class DeliveryOptions:
             stored = self.journals.mailboxes.get(name)
             # An event for chosen members may have been for this one alone.
             owed = [event for event in events if event.envelope or not is_shared]
-            missed = [event for event in owed if stored is None or not stored.had(event)]
+            missed = [event for event in owed if stored is None or not stored.held.is_repeat(event)]
             if count := deliveries.list_missed(missed, why):
                 line = "plugin %s: %d missed user event(s) do not run; see serfctl deliveries %s"
                 log.warning(line, name, count, name)

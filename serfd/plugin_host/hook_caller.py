@@ -93,7 +93,7 @@ class HookCaller:
         self._ports = PluginPorts(
             f"[plugins.{plugin.name}]", runtime.opener, self._run_port_callback, self.clock
         )
-        plugin.agent.use_ports(self._ports)
+        plugin.agent._ports = self._ports
         plugin.agent.as_task = self._as_task
         self.failed: Callable[[str], None] = tally.failed
         self.judge_function: Callable[..., None] = tally.judge_function

@@ -38,8 +38,6 @@ class QueryRouter:
     _agent: Agent
     _clock: IReactorTime
     _overflow_logged: bool = False
-    unanswered: int = 0
-    """The number of queries that no plugin got, because there were too many."""
 
     def __post_init__(self) -> None:
         self._answerers: Sequence[PluginRunner] = ()
@@ -97,7 +95,6 @@ class QueryRouter:
         asker = query.source if self._agent.member(query.source) is not None else None
         refusal = self._in_progress.refusal(asker)
         if refusal is not None:
-            self.unanswered += 1
             if not self._overflow_logged:
                 self._overflow_logged = True
                 log.warning("queries in progress: %s; leaving further ones unanswered", refusal)

@@ -385,7 +385,7 @@ def test_no_plugin_is_asked_a_query_whose_deadline_has_passed(agent, clock, host
     assert agent.seen == []
 
 
-def test_queries_over_the_limit_are_left_unanswered_counted_and_logged_once(
+def test_queries_over_the_limit_are_left_unanswered_and_logged_once(
     agent, clock, host, plugins, caplog
 ):
     plugins.write("a", WAITS)
@@ -399,7 +399,6 @@ def test_queries_over_the_limit_are_left_unanswered_counted_and_logged_once(
 
     flood()
     assert len(agent.seen) == QUERIES_MAX
-    assert host.queries.unanswered == 3
     said = f"limit of {QUERIES_MAX} in total reached; leaving further ones unanswered"
     assert caplog.text.count(said) == 1
     # One that is answered makes room for the next.
@@ -411,8 +410,9 @@ def test_queries_over_the_limit_are_left_unanswered_counted_and_logged_once(
     assert agent.seen.count("cancelled next") == 1
     assert len([line for line in agent.seen if line.startswith("cancelled")]) == QUERIES_MAX
     agent.gates.clear()
+    agent.seen.clear()
     flood()
-    assert host.queries.unanswered == 6
+    assert len(agent.seen) == QUERIES_MAX
     assert caplog.text.count(said) == 2
 
 
@@ -428,12 +428,12 @@ def test_one_asker_or_all_strangers_leave_others_room(agent, clock, host, plugin
     assert len(agent.seen) == QUERIES_SHARE + 1
 
 
-def test_queries_are_not_counted_if_no_plugin_has_the_hook(agent, clock, host, plugins):
+def test_queries_are_not_counted_if_no_plugin_has_the_hook(agent, clock, host, plugins, caplog):
     write_recorders(plugins, "a")
     start(host, plugins, "a")
     for _ in range(QUERIES_MAX + 1):
         agent.query_happens("load")
-    assert host.queries.unanswered == 0
+    assert "unanswered" not in caplog.text
     assert clock.getDelayedCalls() == []
 
 

@@ -33,7 +33,7 @@ ROOT = Path(serfd.__file__).parents[1]
 MODULES = ["hooks", "testing", "aio", "tx", "client", "client.aio", "client.tx"]
 BUILT_BY_SERFD = {"Agent", "Answers", "Client", "Events", "LogLines", "View"}
 """Programs get instances of these classes, but never call their constructors."""
-FOR_THE_HOST = {f"serfd.hooks.Agent.{name}" for name in ("serve", "use_ports", "follow")}
+FOR_THE_HOST = {f"serfd.hooks.Agent.{name}" for name in ("serve", "follow")}
 PROTOCOLS = re.compile(r"__(a?(enter|exit|iter|next)|await|call|len|contains)__")
 REQUIRES = "requires "
 """Starts the only kind of fact that may disappear, but must not appear."""

@@ -44,7 +44,7 @@ class Expectations:
 
     def __init__(self, agent: RunningNode, outages: Outages, state_dir: str) -> None:
         self._outages = outages
-        self._file = RecordsFile(agent, state_dir)
+        self._stored = RecordsFile(agent, state_dir)
         self._configured: Mapping[str, int] = {}
         self._installed: BoundedMap[Retraction, str] = BoundedMap(INSTALLED_MAX)
         self._recently_installed: set[str] = set()
@@ -71,7 +71,7 @@ class Expectations:
         """Set no further timer; fires when the file is written."""
         self._is_stopped = True
         self._forgetting.cancel()
-        return self._file.stop()
+        return self._stored.file.stop()
 
     def _forget_soon(self) -> None:
         if not self._is_stopped:
@@ -86,7 +86,7 @@ class Expectations:
         counts = dict.fromkeys(self._recently_installed, 1) | dict(self._configured)
         # A configured 0 cancels the expectation of a plugin.
         expected = {name: count for name, count in sorted(counts.items()) if count}
-        self._outages.expect(expected, self._file.records)
+        self._outages.expect(expected, self._stored.records)
         if expected and self._unfollow is None and not self._is_stopped:
             self._unfollow = self._outages.follow(self._report, with_shortages=True)
         elif not expected and self._unfollow is not None:
@@ -108,5 +108,5 @@ class Expectations:
             problems += verdict.shortages
             records = verdict.records
         if not self._is_stopped:
-            self._file.update(self._outages.expected, records)
+            self._stored.update(self._outages.expected, records)
         self._problems.replace(problems)

@@ -497,10 +497,6 @@ class CorePluginAgent(ClusterAgent):
 
         return call, retries.end
 
-    def use_ports(self, ports: PluginPorts) -> None:
-        """Set the object through which `listen` and `listen_udp` open this plugin's ports."""
-        self._ports = ports
-
     def serve(self, caller: Caller | None) -> None:
         """Start the plugin's timers, listeners, log followers and answers to other members.
 

@@ -184,10 +184,6 @@ class FailurePolicy:
         if result.is_done:
             self._count(self._event_streak, result)
 
-    def event_lost(self, note: str) -> None:
-        """Keep a note about the event that has just failed, and that nothing repeats."""
-        self.losses[self.last_failed_hook] = note
-
     def _count_hook(self, hook: str, result: HookResult, error: str) -> None:
         # A postponement neither adds to the hook's row of failures nor ends it.
         if result.retry_in is None:

@@ -98,7 +98,7 @@ class _Lookup:
     def without_trace(
         self, entries: list[Unfinished], deliveries: Deliveries, name: str, intake: EventIntake
     ) -> PluginOutcome:
-        is_replaced = any(map(self.is_sought, intake.replaced))
+        is_replaced = any(map(self.is_sought, intake.receiver.replaced))
         if not is_replaced and not intake.is_past(self._digest):
             return self._outcome(OutcomeState.WAITING, "for the event to arrive or be coalesced")
         # The notes end with their daemon, but the failed events do not.

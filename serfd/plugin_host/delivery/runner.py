@@ -299,7 +299,7 @@ class PluginRunner:
             return
         when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.plugin.agent.wall_clock()))
         where = f" in {self._tally.last_place}" if self._tally.last_place else ""
-        self._policy.event_lost(
+        self._policy.losses[self._policy.last_failed_hook] = (
             f"plugin {self.plugin.name} lost an event at {when}. "
             f"Error{where}: {self._tally.last_error}"
         )

@@ -173,8 +173,9 @@ class ScriptLink:
         event_id = id_of(what)
         options["pid_file"] = ""
         if self._folder is not None:
-            options["pid_file"] = str(self._folder / PID_FILES[lane])
-            agent._agent.note_purpose(options["pid_file"], event_id)
+            pid_file = self._folder / PID_FILES[lane]
+            options["pid_file"] = str(pid_file)
+            agent._agent.pid_files.purposes[pid_file] = event_id
             if key in self._written_keys:  # on a disk that hangs, the shell would hang too
                 options["wrap"] = partial(with_exit_file, token, f"{self._folder}/{lane}.exit")
         self._written_keys.discard(key)

@@ -102,14 +102,15 @@ class DurableMailbox(Mailbox):
         # a new event, so it is removed.
         passed = {key: mark for key, mark in marks.items() if mark.ltime < intake.next_ltime}
         self.journal.change(dict.fromkeys(marks.keys() - passed.keys()))
-        self._held = HeldEvents(self.next_key, passed)
+        self.held = HeldEvents(self.next_key, passed)
+        """Also knows the events that an earlier daemon has stored, and that the snapshot lacks."""
         # Only held events have marks so far. So this must come before `expect_replay` adds more.
-        self._were_coalescing = set(filter(self._held.is_repeat, stored))
+        self._were_coalescing = set(filter(self.held.is_repeat, stored))
         # Peers may also replay the stored events that a kill has kept out of Serf's snapshot.
         if intake.outlasts_restart:
             earlier = (event for event in stored if event.ltime < intake.next_ltime)
             missing = (event for event in earlier if not intake.is_past(event_digest(event)))
-            self.journal.change(self._held.expect_replay(missing))
+            self.journal.change(self.held.expect_replay(missing))
 
     # For `DeliveryOptions`.
 
@@ -117,7 +118,7 @@ class DurableMailbox(Mailbox):
         """Store from now on what the plugin's options ask for, which a reload may change."""
         before, self._keeping = self._keeping, keeping
         self.is_stored = keeping.user_events or keeping.changes
-        self._held.may_repeat = keeping.is_durable
+        self.held.may_repeat = keeping.is_durable
         entries: dict[int | FateOf, Pending | Fate | None] = {}
         for key, event in self._rows.items():
             if not keeping.stores(event):
@@ -127,7 +128,7 @@ class DurableMailbox(Mailbox):
                 entries[FateOf(key)] = self._fates.get(key)
         self.journal.change(entries)
         if not keeping.any_user_events:
-            self.journal.change(self._held.clear())
+            self.journal.change(self.held.clear())
 
     def resume_without(self, keys: Collection[int]) -> None:
         """Remove the events that an earlier daemon has left and that do not run; free the rest."""
@@ -139,10 +140,6 @@ class DurableMailbox(Mailbox):
             self._unmark(key)
         if not self:
             self.end_wait()
-
-    def had(self, event: UserEvent) -> bool:
-        """Return whether an earlier daemon has stored an event that the snapshot lacks."""
-        return self._held.is_repeat(event)
 
     @property
     def is_crowded(self) -> bool:
@@ -168,7 +165,7 @@ class DurableMailbox(Mailbox):
 
     def put(self, pending: Pending) -> None:
         """Add an event, unless it is the replay of one that an earlier process has stored."""
-        if type(pending) is not UserEvent or not self._held.is_repeat(pending):
+        if type(pending) is not UserEvent or not self.held.is_repeat(pending):
             super().put(pending)
 
     def is_ready(self, ready: Callable[[], object]) -> bool:
@@ -212,7 +209,7 @@ class DurableMailbox(Mailbox):
 
     def empty(self) -> list[Pending]:
         """Take out all events for good, and forget those that the node has yet to emit."""
-        self.journal.change(self._held.clear())
+        self.journal.change(self.held.clear())
         return super().empty()
 
     def close(self) -> Deferred[None]:
@@ -339,7 +336,7 @@ class DurableMailbox(Mailbox):
 
     def _event_held(self, event: UserEvent) -> None:
         if self._keeping.stores(event) and self._keeping.wants(event):
-            self.journal.change(self._held.hold(event))
+            self.journal.change(self.held.hold(event))
 
     def _event_emitted(self, event: Event) -> None:
         """Remove what was stored for a held event; during a stop, store the event for a restart.
@@ -350,9 +347,9 @@ class DurableMailbox(Mailbox):
             return
         changes: Entries = {}
         is_stored = self._keeping.stores(event) and self._keeping.wants(event)
-        if self.outlasts_plugin and is_stored and not self._held.is_repeat(event):
-            changes = self._held.keep(event)
-        self.journal.change({**changes, **self._held.emitted(event)})
+        if self.outlasts_plugin and is_stored and not self.held.is_repeat(event):
+            changes = self.held.keep(event)
+        self.journal.change({**changes, **self.held.emitted(event)})
 
 
 def _size_of(event: UserEvent) -> int:

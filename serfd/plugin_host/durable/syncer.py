@@ -15,11 +15,11 @@ import logging
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from serfd.agent.event_intake import SnapshotOnDisk
 from serfd.base.problems import NodeProblem, ProblemSet, Report
 from serfd.plugin_host.durable.journal import SqliteJournal
 from serfd.system.net.timer import Timer
 from serfd.system.storage.full_disk import due_to_disk
+from serfd.system.storage.snapshot_file import SnapshotFile
 from serfd.system.storage.writer import InThread, Writer
 
 SYNC_WITHIN = 1.0
@@ -35,7 +35,7 @@ class Syncer:
 
     def __init__(
         self,
-        snapshot: SnapshotOnDisk | None,
+        snapshot: SnapshotFile | None,
         clock: IReactorTime,
         in_thread: InThread,
         *,

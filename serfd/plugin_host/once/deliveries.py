@@ -214,13 +214,14 @@ class OnceDeliveries(Deliveries):
         delivery = self.under_way
         assert delivery is not None
         if result is Gate.SUPERSEDED:
-            self._list_uncalled(f"it has failed on another member, and {SUPERSEDED}", SUPERSEDED)
+            why = f"it has failed on another member, and {SUPERSEDED}"
+            self._list_uncalled(delivery, why, SUPERSEDED)
             return
         if result is Gate.UNATTENDED:
-            self._list_uncalled("no member with the `once_tags` has posted it", "")
+            self._list_uncalled(delivery, "no member with the `once_tags` has posted it", "")
             return
         if result is Gate.REFUSED:
-            self._list_uncalled("the receiver has not accepted it from other members", "")
+            self._list_uncalled(delivery, "the receiver has not accepted it from other members", "")
             return
         if result is Gate.LATER:
             self._note_wait()
@@ -238,10 +239,8 @@ class OnceDeliveries(Deliveries):
         if result is Gate.LATER and self._was_hurried:
             self._policy.postponed_until = 0.0
 
-    def _list_uncalled(self, why: str, outdated: str) -> None:
+    def _list_uncalled(self, delivery: Delivery, why: str, outdated: str) -> None:
         """List the event under way as failed, without a call, so that it can be retried."""
-        delivery = self.under_way
-        assert delivery is not None
         self._handling = None
         event = delivery.pending
         if delivery.is_skipped:

@@ -112,7 +112,8 @@ class Gate:
         self._logbook = logbook
         self._now: Callable[[], float] = agent.reactor.seconds
         self._instance: Instance
-        self._ledger = ledger = Ledger(agent.name, self._now())
+        self.ledger = ledger = Ledger(agent.name, self._now())
+        """What this member knows of the events, and of the other members' calls for them."""
         self.standing = CallerStanding()
         """How this member's hook has fared lately, and so whether it lets the others go first."""
         self.view = MemberView(agent, ledger.history, has_started)
@@ -194,17 +195,12 @@ class Gate:
     @property
     def has_heirs(self) -> bool:
         """Whether another member will probably handle the events that wait here."""
-        return bool(self._ledger.peers.heirs(self.view.others()))
-
-    @property
-    def is_early(self) -> bool:
-        """Whether the last attempt has had to wait only for other members' older events."""
-        return self._ledger.is_early
+        return bool(self.ledger.peers.heirs(self.view.others()))
 
     @property
     def members_to_try(self) -> int:
         """The most members that may still try an event which this one has given up."""
-        return len(self._ledger.peers.known) if self._passed_on else 0
+        return len(self.ledger.peers.known) if self._passed_on else 0
 
     async def attempt(
         self, event: Shared, call: Callable[[Shared], Deferred[HookResult]]
@@ -256,7 +252,7 @@ class Gate:
 
     @property
     def _has_peers(self) -> bool:
-        return not self.view.others().isdisjoint(self._ledger.peers.known)
+        return not self.view.others().isdisjoint(self.ledger.peers.known)
 
     @property
     def _goes_last(self) -> bool:
@@ -293,7 +289,7 @@ class Gate:
             check = await self._poller.check(event)
             if check.must_wait:
                 return self._later(_reason_of(check))
-        poll = self._ledger.begin(Purpose.CLAIM, event, self._now())
+        poll = self.ledger.begin(Purpose.CLAIM, event, self._now())
         try:
             if poll.open_items and self.view.is_in_doubt(poll, self._instance.claims):
                 return self._later("the other members, which may be out of reach")
@@ -351,10 +347,10 @@ class Gate:
 
     def _spread_receipts(self, poll: Poll, items: list[Item]) -> None:
         """Make and spread the receipts; if a member has changed meanwhile, queue its new state."""
-        self._ledger.called(poll, items, self._agent.wall_clock())
+        self.ledger.called(poll, items, self._agent.wall_clock())
         self._poller.tell(items)
         for item in items:
-            if event := self._ledger.correction(item, self._now()):
+            if event := self.ledger.correction(item, self._now()):
                 self._instance.put_known(event)
 
     def _passed_on_ended(self, event: Shared, lost: Callable[[], None], poll: Poll) -> None:
@@ -389,7 +385,7 @@ class Gate:
 
     def _answer(self, asker: str, question: OnceQuestion) -> OnceAnswer:
         """Answer another member's claim or check, or take its news that it has made a call."""
-        ledger = self._ledger
+        ledger = self.ledger
         instance = self._instance
         now = self._now()
         ledger.peers.note_asking(asker, now)
@@ -413,14 +409,15 @@ class Gate:
             for asked in items:
                 self.standing.failed_elsewhere(asked.digest, as_bytes(asker)[:CALLER_MAX])
         ledger.history.awake_since = min(now, self._agent.outages.awake_since())
+        intake = self._agent.event_intake
         own = Position(
             waiting=self._waiting,
             can_run=instance.can_run,
             keeps_turn=instance.can_run and self.standing.keeps_turn(now),
             is_stopping=instance.is_stopping,
-            held_from=self._agent.event_intake.held_from,
+            held_from=intake.held_from,
             has_script=self._speaks_for_script([asked.digest for asked in items]),
-            for_others=self._agent.event_intake.for_others,
+            for_others=intake.receiver.event_filter.turned_away,
             members=self._agent.members,
         )
         answer = ledger.answer(asker, question, own, now)
@@ -447,7 +444,7 @@ class Gate:
         if not self.is_calling and self._left_script.is_running():
             return True
         head = islice(self._waiting(), 1 if self._left_script.has_just_ended else 0)
-        return any(item.digest in asked for item in self._ledger.items_in(head, self._now()))
+        return any(item.digest in asked for item in self.ledger.items_in(head, self._now()))
 
 
 def _reason_of(poll: Poll) -> str:

@@ -13,7 +13,7 @@ from serfd.hooks import Health, NodeProblem, ServiceSettings, Status, hookimpl
 pytestmark = pytest.mark.usefixtures("both_modes")
 
 ANYTHING = {
-    "hand_over.value", "use_ports.ports", "serve.caller", "keep_providers.plugins",
+    "hand_over.value", "serve.caller", "keep_providers.plugins",
 }  # fmt: skip
 """Arguments that may be any object, or that only serfd passes and no check can judge."""
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.plugin_host.child.every_member import KEY, USES
 
-FOR_THE_HOST = {"serve", "end_answers", "report_unfinished", "unfinished", "use_ports"}
+FOR_THE_HOST = {"serve", "end_answers", "report_unfinished", "unfinished"}
 
 
 def test_the_probe_uses_every_public_member(serf_cluster):

@@ -78,7 +78,7 @@ class ScriptMachine(VirtualMachine):
         self.cluster.after(program.plan.seconds, self._end, program, program.plan.works)
         self._end_at_deadline(program)
         if pid_file:
-            fleet.agent(member)._pid_files.remember(pid_file, program.pid, timeout)
+            fleet.agent(member).pid_files.remember(pid_file, program.pid, timeout)
         program.result.pid = program.pid
         return program.result
 
