@@ -477,8 +477,8 @@ class HostRollout:
         instances = self.withdrawals.instances(self._service)
         if not instances or agent.me.tags.get("health") == "critical":
             return False
-        awaited = agent.registry.awaited_in(self._withdrawal.scope, is_deploy=True)
-        return not any(map(agent.registry.check_fault, awaited))
+        awaited = agent.registry.returns.awaited_in(self._withdrawal.scope, is_deploy=True)
+        return not any(map(agent.registry.returns.why_not_ready, awaited))
 
     # News.
 

@@ -21,6 +21,6 @@ def output_of(registry: "Registry", instance: str, tags: Mapping[str, str]) -> s
     checks = [check for check in registry.checks() if check.instance in (instance, NODE)]
     outputs = [check.output for check in checks if check.status == "critical"]
     if health_in(tags) == "critical":  # perhaps by a check of a plugin
-        outputs.append(registry.check_fault(NODE))
+        outputs.append(registry.returns.why_not_ready(NODE))
     outputs += [check.output for check in checks if check.status == "warning"]
     return next(iter(outputs), "")[:OUTPUT_MAX]

@@ -89,7 +89,7 @@ def test_a_holder_that_expects_to_be_asked_renews_often_again_once_votes_are_in_
     serf_cluster, monkeypatch
 ):
     lease = with_keys(cluster := serf_cluster(3), 1)[0].leases["0"]
-    monkeypatch.setattr(lease._state._succession, "expects_asker", lambda: True)
+    monkeypatch.setattr(lease._state.succession, "expects_asker", lambda: True)
     cluster.run(lease.terms.survey)
 
     def ballots_in_three_seconds():

@@ -90,7 +90,7 @@ def test_a_grpc_check_asks_the_published_port(host, engine, labels, service, tls
     pytest.importorskip("h2")
     engine.run("c", labels)
     assert len(host.instances()) == 1
-    (check,) = host.agent.registry._all.checks.values()
+    (check,) = host.agent.registry._registrations.defined.checks.values()
     assert (check.settings.grpc, check.settings.tls) == (f"{host.ip}:8080{service}", tls)
 
 

@@ -53,7 +53,7 @@ class Candidates:
         self._unsubscribes = [
             self._agent.follow(self._happened),
             self._agent.on_trust_change(self._trust_changed),
-            self._index.close,
+            self._index.watch.close,
         ]
 
     def close(self) -> None:

@@ -49,15 +49,12 @@ class VoterIndex:
         self._health: dict[str, str] = {}
         """The health of each ailing member. A change affects what a holder reports."""
         # With `trusted=False`, changes also arrive while this node does not trust its member list.
-        self._watch = agent.watch(self._may_vote, lambda _: self.catch_up(), trusted=False)
-
-    def close(self) -> None:
-        """Stop following the members."""
-        self._watch.close()
+        self.watch = agent.watch(self._may_vote, lambda _: self.catch_up(), trusted=False)
+        """Follows the members that may vote, until it is closed."""
 
     def catch_up(self) -> None:
         """Apply the changes of members since the last call."""
-        for name, (_, member) in self._watch.changes().items():
+        for name, (_, member) in self.watch.changes().items():
             before = self._facts(name)
             for table in self.hashes, self.tagged, self.witnesses, self._health:
                 table.pop(name, None)
@@ -71,7 +68,7 @@ class VoterIndex:
     def candidate(self, name: str) -> Member | None:
         """Return the member of this name if it is a candidate."""
         self.catch_up()
-        return self._watch.by_name[name] if name in self.candidates else None
+        return self.watch.by_name[name] if name in self.candidates else None
 
     def with_tag(self, tag: str) -> set[str]:
         """Return the candidates that have a tag `own-KEY` or `unfit-KEY`."""

@@ -279,7 +279,7 @@ class Lease:
     @property
     def is_passed_on(self) -> bool:
         """Whether this node has given up, and so has a later holder, which is still unfit."""
-        return self._state.is_passed_on
+        return self._state.succession.later_holder_also_gave_up()
 
     # For `OneCaller`.
 
@@ -295,7 +295,7 @@ class Lease:
         `is_chosen` says whether an operator's move had brought the resource here.
         """
         # The new lease has about a term plus the allowance to win.
-        self._session.overrides.inherit(self._now() + self.terms.memory)
+        self._session.overrides.heir_until = self._now() + self.terms.memory
         if is_chosen:
             self.choose(self.terms.memory)
 

@@ -168,7 +168,7 @@ class LeaseDriver:
         """Likewise, let each standby whose survey is due soon ask its voters now."""
         for driver in list(self._at_rest):
             if driver._state.surveys_at - driver._state.known.terms.survey / 2 <= now:
-                driver._state.survey_early()
+                driver._state.schedule.survey_early()
                 driver.step(is_timed=True)
 
     def _timed_step_once(self) -> None:
@@ -191,7 +191,8 @@ class LeaseDriver:
         self._send(ballots)
 
     def _set_patience(self, now: float) -> None:
-        self._state.set_patience(max(self._lateness.patience(now), self._workload.patience(now)))
+        patience = max(self._lateness.patience(now), self._workload.patience(now))
+        self._state.schedule.patience = patience
 
     def _send(self, ballots: list[tuple[list[str], Ballot]]) -> None:
         if ballots and self._unsubscribe is None:

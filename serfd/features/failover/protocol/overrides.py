@@ -34,9 +34,11 @@ class Overrides:
     """Whether another candidate has failed to answer at some time in this drain."""
     has_leader: bool = False
     """Whether the resource follows another one, to which moves and drains apply instead."""
-    _move_expires_at: float = -math.inf
+    move_expires_at: float = -math.inf
+    """Until then this node is the target of a move, which ends unless it holds by then."""
     _holds_by_choice: bool = False
-    _heir_until: float = -math.inf
+    heir_until: float = -math.inf
+    """Until then this lease is an heir, which a drain treats as the holder."""
     _chosen_member: str = ""
     """According to this node's own voter."""
     _chosen_until: float = -math.inf
@@ -56,21 +58,13 @@ class Overrides:
         """
         return self.is_drained and self._drain_may_be_unheard
 
-    def choose(self, until: float) -> None:
-        """Make this node the target of a move, which ends at `until` unless it holds by then."""
-        self._move_expires_at = until
-
     def is_this_node_chosen(self, now: float) -> bool:
         """Whether this node tries to get the resource, or holds it, because it was chosen."""
-        return self._holds_by_choice or now < self._move_expires_at
-
-    def inherit(self, until: float) -> None:
-        """Make this lease an heir, which a drain treats as the holder, until the time `until`."""
-        self._heir_until = until
+        return self._holds_by_choice or now < self.move_expires_at
 
     def is_heir(self, now: float) -> bool:
         """Whether this node held until a recent reload, and has not taken the lease again yet."""
-        return now < self._heir_until
+        return now < self.heir_until
 
     def note_phase(self, now: float) -> None:
         """Update what depends on the phase; call it after each step of the state."""
@@ -84,11 +78,11 @@ class Overrides:
         if self._state.phase is not Phase.HOLDING:
             self._holds_by_choice = False
             return
-        self._heir_until = -math.inf
-        if now < self._move_expires_at:
+        self.heir_until = -math.inf
+        if now < self.move_expires_at:
             # The move is used up. From now on only the holding keeps this node chosen.
             self._holds_by_choice = True
-            self._move_expires_at = -math.inf
+            self.move_expires_at = -math.inf
 
     def note_chosen(self, now: float, chosen: str) -> None:
         """Record which member is chosen according to this node's own voter, if any."""

@@ -24,7 +24,7 @@ class Schedule:
     request_expiries: dict[str, float] = field(default_factory=dict)
     """By name, for the other voters that may keep a request of this session."""
     patience: float = 0.0
-    """Seconds to wait for votes before a ballot is repeated. `LeaseState` sets it; it is 0
+    """Seconds to wait for votes before a ballot is repeated. `LeaseDriver` sets it; it is 0
     unless CPU is short."""
     _surveyed_at: float = -math.inf
     """When a ballot last went to all voters."""

@@ -168,7 +168,7 @@ class Session:
     def choose(self, now: float, seconds: float) -> None:
         """Ask the holder for the resource, for so many seconds at most."""
         self.is_urgent |= not self.overrides.is_this_node_chosen(now)
-        self.overrides.choose(now + seconds)
+        self.overrides.move_expires_at = now + seconds
 
     def voted(self, now: float, vote: Vote) -> bool:
         """Take in a vote, or news from this node's own voter."""

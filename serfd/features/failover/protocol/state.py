@@ -111,9 +111,11 @@ class LeaseState:
         self.due = math.inf
         self.grants = Grants()
         self.watermark = Watermark()
-        self._succession = Succession(self.known)
-        self._no_quorum = NoQuorum(self.known, self._succession)
-        self._schedule = Schedule(self.known)
+        self.succession = Succession(self.known)
+        """Decides who bids next, and when."""
+        self._no_quorum = NoQuorum(self.known, self.succession)
+        self.schedule = Schedule(self.known)
+        """Decides when ballots go out, and to which voters."""
         self._last_cause: _BallotCause | None = None
         self._is_work_leased = False
 
@@ -129,33 +131,25 @@ class LeaseState:
         # The own voter says unasked when a holder has ended its request. A member with a request
         # keeps its round, because a new one would discard its grants.
         if vote.local.given_back_by and self.phase not in REQUESTING:
-            self._succession.note_given_back(vote.local.given_back_by)
+            self.succession.note_given_back(vote.local.given_back_by)
             self._begin_round()  # the votes so far name the holder
         else:
-            self._succession.note_holder_in(vote)
+            self.succession.note_holder_in(vote)
         sent = self.grants.sent.get(vote.ballot.number)
         if sent is not None and not known.is_overtaken(vote):
-            self._schedule.note_vote(vote)
+            self.schedule.note_vote(vote)
             if vote.voter in known.view.voters:
                 known.heard[vote.voter] = Heard(vote, sent.at)
-
-    def set_patience(self, seconds: float) -> None:
-        """Wait so long for votes before a ballot is repeated, as far as the phase allows."""
-        self._schedule.patience = seconds
-
-    def survey_early(self) -> None:
-        """As a standby, ask the other voters at the next step."""
-        self._schedule.survey_early()
 
     def advance(self, now: float) -> None:
         """Make the transitions that are due."""
         self.known.now = now
-        self._succession.note_unfit_later_holders()
+        self.succession.note_unfit_later_holders()
         # Count before the transitions, since `has_expired` goes by the last granted ballot.
         if self.phase in REQUESTING:
             self._count_grants()
         if self.is_involved() and self.known.view.may_begin:
-            self._succession.note_able()
+            self.succession.note_able()
         # Another member may have taken over during the stall; see `NoQuorum.is_outvoted`.
         if self.phase is Phase.HOLDING and self.known.has_slept:
             self._no_quorum.woke_at = now
@@ -164,7 +158,7 @@ class LeaseState:
 
     def ballots(self, *, is_urgent: bool = False) -> list[tuple[list[str], Ballot]]:
         """Return what to send now, and to whom; set `due`."""
-        self._schedule.forget_expired()
+        self.schedule.forget_expired()
         cause = self._ballot_cause()
         # A member that has never been a voter has no news for anybody. One that has just become
         # IDLE must still tell of that.
@@ -180,7 +174,7 @@ class LeaseState:
     def renewal(self) -> list[tuple[list[str], Ballot]]:
         """Like an urgent `ballots`, for a holder for which nothing but the time has changed."""
         ballots = self._new_ballots()
-        self.due = min(self._schedule.next_ballot_at(self.phase, is_calm=False), self.expiry)
+        self.due = min(self.schedule.next_ballot_at(self.phase, is_calm=False), self.expiry)
         return ballots
 
     # Conclusions.
@@ -192,7 +186,7 @@ class LeaseState:
         votes = [vote for name, vote in known.votes.items() if known.is_fresh(name)]
         rivals = [name for vote in votes for name in known.rivals_in(vote)]
         if self._was_too_early():  # that vote is no grant, but no reason to give up either
-            rivals = [name for name in rivals if name != self._succession.last_holder]
+            rivals = [name for name in rivals if name != self.succession.last_holder]
         return known.own_rivals() or rivals
 
     @property
@@ -215,18 +209,13 @@ class LeaseState:
     @property
     def is_wanted(self) -> bool:
         """Whether this member would hold if it could."""
-        gives_way = self._succession.is_asked() or self._no_quorum.yields_to_fitter_candidate()
+        gives_way = self.succession.is_asked() or self._no_quorum.yields_to_fitter_candidate()
         return self._is_candidate() and not gives_way
 
     @property
     def defers_to_fit_rival(self) -> bool:
         """Whether this member is unfit or has given up, and lets a fit candidate bid first."""
-        return self._succession.fit_candidates_head_start() > 0
-
-    @property
-    def is_passed_on(self) -> bool:
-        """Whether this member has given up, and so has a later holder, which is still unfit."""
-        return self._succession.later_holder_also_gave_up()
+        return self.succession.fit_candidates_head_start() > 0
 
     @property
     def may_be_in_the_way(self) -> bool:
@@ -236,7 +225,7 @@ class LeaseState:
     @property
     def expects_asker(self) -> bool:
         """Whether this member holds, and a candidate that may replace it will soon ask for that."""
-        return self.phase is Phase.HOLDING and self._succession.expects_asker()
+        return self.phase is Phase.HOLDING and self.succession.expects_asker()
 
     @property
     def expiry(self) -> float:
@@ -246,7 +235,7 @@ class LeaseState:
     @property
     def surveys_at(self) -> float:
         """When a standby next asks the other voters; infinity in the other phases."""
-        return self._schedule.surveys_at if self.phase is Phase.STANDBY else math.inf
+        return self.schedule.surveys_at if self.phase is Phase.STANDBY else math.inf
 
     def is_confirmed(self, since: float) -> bool:
         """Whether the voters have granted a ballot that was sent since then, and to no other."""
@@ -287,7 +276,7 @@ class LeaseState:
         """Whether this member has a better right to the resource than the holder."""
         rivals = self.known.own_rivals()
         name = self.known.name
-        return bool(rivals) and self._may_take() and self._succession.may_replace(name, rivals[0])
+        return bool(rivals) and self._may_take() and self.succession.may_replace(name, rivals[0])
 
     def should_stop_asking(self) -> bool:
         """Whether this member no longer has a better right to the resource than the holder."""
@@ -299,7 +288,7 @@ class LeaseState:
         if own is None or not own.local.given_back_by or self.known.own_rivals():
             return False
         return self._may_take() and not (
-            self._succession.bidders_ahead() or self.defers_to_fit_rival
+            self.succession.bidders_ahead() or self.defers_to_fit_rival
         )
 
     def is_due_to_bid(self) -> bool:
@@ -367,7 +356,7 @@ class LeaseState:
 
     def _next_phase(self) -> Phase | None:
         if self.phase is Phase.LOOKING:
-            self._succession.note_free(is_free=self.is_free())
+            self.succession.note_free(is_free=self.is_free())
         for phases, condition, then in TRANSITIONS:
             if self.phase in phases and condition(self):
                 return then
@@ -378,12 +367,12 @@ class LeaseState:
         if self.phase is Phase.BIDDING:
             rivals = self.rivals
             if rivals:
-                self._succession.note_collision(min(rivals))
+                self.succession.note_collision(min(rivals))
         self.phase = phase
         if phase is Phase.HOLDING:  # the round goes on: the votes on the bid are the first grants
             self._is_work_leased = True
             self._no_quorum.woke_at = -math.inf
-            self._succession.note_won()
+            self.succession.note_won()
             return
         self.watermark.withdraw_announcement()
         # It stays set from STOPPING to BIDDING, because the resource may still be running.
@@ -393,7 +382,7 @@ class LeaseState:
 
     def _begin_round(self) -> None:
         self.known.begin_round()
-        self._succession.note_free(is_free=False)
+        self.succession.note_free(is_free=False)
         self.grants.clear()
 
     def _next_transition_at(self) -> float:
@@ -416,7 +405,7 @@ class LeaseState:
 
     def _bid_time(self) -> float:
         """Return when it is this member's turn to bid for a free lease."""
-        return self._succession.bid_time() + self._no_quorum.bid_delay()
+        return self.succession.bid_time() + self._no_quorum.bid_delay()
 
     def _is_candidate(self) -> bool:
         return self.known.name in self.known.view.order and not self.known.view.is_closed
@@ -426,7 +415,7 @@ class LeaseState:
 
     def _was_too_early(self) -> bool:
         """Whether the bid has reached a voter before the last holder's withdrawal did."""
-        return self.phase is Phase.BIDDING and self._succession.has_overtaken_give_back()
+        return self.phase is Phase.BIDDING and self.succession.has_overtaken_give_back()
 
     # Ballots.
 
@@ -452,7 +441,7 @@ class LeaseState:
         """Return when the next ballot is due, if the cause stays the same."""
         is_granted = self.phase is Phase.HOLDING and self.grants.last.at >= self.known.sent_at
         is_calm = is_granted and not self.expects_asker
-        return self._schedule.next_ballot_at(self.phase, is_calm=is_calm)
+        return self.schedule.next_ballot_at(self.phase, is_calm=is_calm)
 
     def _new_ballots(self) -> list[tuple[list[str], Ballot]]:
         """Build the next ballot; return a copy for the own voter, and one for any others to ask.
@@ -491,8 +480,8 @@ class LeaseState:
             restart_wait=restart_wait,
         )
         own = [known.name], replace(watermark.for_own_voter(ballot), local_role=self._local_role())
-        others = self._schedule.choose_recipients(self.phase, duration)
-        if not self._schedule.request_expiries:
+        others = self.schedule.choose_recipients(self.phase, duration)
+        if not self.schedule.request_expiries:
             # Only a holder spreads its watermark: that of a standby may come from a wrong clock.
             ballot = replace(ballot, mark=0, mark_since=0)
         return [own, (others, ballot)] if others else [own]

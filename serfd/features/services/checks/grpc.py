@@ -41,9 +41,9 @@ async def ask(stream: AnyStream, authority: str, service: str) -> Finding:
     call = HealthCall("https" if isinstance(stream, TlsStream) else "http", authority, service)
     finding = None
     while finding is None:
-        stream.write(call.to_send())
+        stream.write(call.connection.data_to_send())
         finding = call.received(await stream.read())
-    stream.write(call.to_send())
+    stream.write(call.connection.data_to_send())
     return finding
 
 
@@ -55,8 +55,9 @@ class HealthCall:
         self._headers: dict[str, str] = {}
         """With the trailers."""
         self._body = b""
-        self._connection = H2Connection(H2Configuration(header_encoding="latin-1"))
-        self._connection.initiate_connection()
+        self.connection = H2Connection(H2Configuration(header_encoding="latin-1"))
+        """Holds the bytes that the server has not been sent yet."""
+        self.connection.initiate_connection()
         headers = {
             ":method": "POST",
             ":scheme": scheme,
@@ -66,12 +67,8 @@ class HealthCall:
             "te": "trailers",
             "user-agent": "serfd",
         }
-        self._connection.send_headers(_STREAM, list(headers.items()))
-        self._connection.send_data(_STREAM, _request(service), end_stream=True)
-
-    def to_send(self) -> bytes:
-        """Return what the server has not been sent yet."""
-        return self._connection.data_to_send()
+        self.connection.send_headers(_STREAM, list(headers.items()))
+        self.connection.send_data(_STREAM, _request(service), end_stream=True)
 
     def received(self, data: bytes) -> Finding | None:
         """Return the finding once there is one. No data means that the connection has ended."""
@@ -84,10 +81,10 @@ class HealthCall:
         if self._received > RECEIVED_MAX:
             return _critical(f"the answer is longer than {RECEIVED_MAX:,} bytes")
         try:
-            for event in self._connection.receive_data(data):
+            for event in self.connection.receive_data(data):
                 finding = self._happened(event)
                 if finding is not None:
-                    self._connection.close_connection()
+                    self.connection.close_connection()
                     return finding
         except H2Error as error:
             return _critical(f"no answer: it is not valid HTTP/2: {error}")

@@ -54,20 +54,17 @@ class Reports:
         self._file.problem.connect(agent.report_problem)
         self._planned_save = Timer.in_plugin(agent, self._save)
         stored = self._file.read(dict[str, _StoredReport]) or {}
-        self._latest = {
+        self.latest = {
             name: Report(Finding(saved.health, saved.note), self._received_at(saved))
             for name, saved in stored.items()
         }
+        """The latest report for each check, however old it is."""
         if any(saved.boot != self._boot for saved in stored.values()):
             self._save()  # so that the next restart need not go by the date
 
-    def latest(self, name: str) -> Report | None:
-        """Return the latest report for a check, however old it is."""
-        return self._latest.get(name)
-
     def add(self, name: str, finding: Finding, *, is_news: bool) -> None:
         """Keep a report. Store it at once if it changes the status, or else after `SAVE_DELAY`."""
-        self._latest[name] = Report(finding, self._agent.reactor.seconds())
+        self.latest[name] = Report(finding, self._agent.reactor.seconds())
         if is_news:
             self._save()
         else:
@@ -75,16 +72,16 @@ class Reports:
 
     def keep_only(self, is_wanted: Callable[[str], bool]) -> None:
         """Forget the reports of checks that are gone."""
-        wanted = {name: report for name, report in self._latest.items() if is_wanted(name)}
-        if len(wanted) < len(self._latest):
-            self._latest = wanted
+        wanted = {name: report for name, report in self.latest.items() if is_wanted(name)}
+        if len(wanted) < len(self.latest):
+            self.latest = wanted
             self._save()
 
     def stop(self) -> Deferred[str]:
         """Store the reports for the last time, with dates by the clock as it is set now."""
         self._planned_save.cancel()
         stopped = self._file.stop()
-        return self._file.save() if self._latest else stopped
+        return self._file.save() if self.latest else stopped
 
     def _received_at(self, stored: _StoredReport) -> float:
         """Return when a stored report arrived, on the reactor's clock of the present boot."""
@@ -99,7 +96,7 @@ class Reports:
         booted = self._agent.wall_clock() - self._agent.reactor.seconds()
         return {
             name: _StoredReport(*finding, booted + received_at, self._boot, received_at)
-            for name, (finding, received_at) in self._latest.items()
+            for name, (finding, received_at) in self.latest.items()
         }
 
     def _save(self) -> None:

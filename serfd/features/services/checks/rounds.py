@@ -188,7 +188,7 @@ class Rounds:
             self._run_soon(name)
             return
         seconds_left = self._report_valid_for(name)
-        report = self._reports.latest(name)
+        report = self._reports.latest.get(name)
         if report is not None:
             seconds_left -= self._agent.reactor.seconds() - report.received_at
         if self.verdicts[name].health is None:

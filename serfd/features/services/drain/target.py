@@ -78,7 +78,7 @@ class DrainTarget:
         anyway, and the operator may have stopped them.
         """
         is_deploy = self.own_withdrawal is not None and self.own_withdrawal.author == "deploy"
-        awaited = self._registry.awaited_in(self.scope, is_deploy=is_deploy)
+        awaited = self._registry.returns.awaited_in(self.scope, is_deploy=is_deploy)
         return [instance for instance in awaited if "operator" not in self._other_authors(instance)]
 
     def why_checks_fail(self) -> str:
@@ -94,7 +94,8 @@ class DrainTarget:
             if all(withdrawal.scope != self.scope for withdrawal in self._registry.withdrawals()):
                 raise CommandError(f"the instance {self.description} was removed meanwhile")
             return "its plugin has not provided it yet"
-        return next(filter(None, map(self._registry.check_fault, self.ids_that_must_pass())), "")
+        faults = map(self._registry.returns.why_not_ready, self.ids_that_must_pass())
+        return next(filter(None, faults), "")
 
     def why_unusable(self) -> str:
         """Return why readers would not use the target's instances now, or an empty string.

@@ -60,7 +60,7 @@ def answered(body=SERVING, trailers=(("grpc-status", "0"),), *, status="200", re
     """Return a call, and the bytes with which a server answers it."""
     call, other = HealthCall("http", "db:1", ""), H2Connection(H2Configuration(client_side=False))
     other.initiate_connection()
-    other.receive_data(call.to_send())
+    other.receive_data(call.connection.data_to_send())
     other.send_headers(1, [(":status", status)])
     for start in range(0, len(body), 16_000):
         other.send_data(1, body[start : start + 16_000])
