@@ -10,7 +10,7 @@ import logging
 import os
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from functools import partial
 from multiprocessing import get_context
@@ -101,7 +101,6 @@ def _options() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--scenario",
-        "--trial",
         choices=sorted(SCENARIOS),
         help="one difficult moment instead of random faults",
     )
@@ -113,18 +112,18 @@ def _options() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--nodes",
-        type=_parse_node_count,
+        type=_number_within(int, 2, 1000),
         help="the number of nodes; by default 3 to 200, by the seed",
     )
     parser.add_argument(
         "--seconds",
-        type=_parse_seconds,
+        type=_number_within(float, 0.001, 1e6),
         default=SECONDS,
         help="the virtual time in which faults happen",
     )
     parser.add_argument(
         "--loss",
-        type=_parse_loss,
+        type=_number_within(float, 0, 0.5),
         default=0.0,
         help="the share of packets lost during the whole run, 0 to 0.5",
     )
@@ -243,30 +242,12 @@ def parse_numbers(given: str) -> list[int]:
     return [] if given == "none" else [int(number) for number in given.split(",")]
 
 
-def _parse_node_count(given: str) -> int:
-    number = int(given) if given.isascii() and given.isdigit() else 0
-    if not 2 <= number <= 1000:
-        raise argparse.ArgumentTypeError(f"{given!r} is not a number of nodes, expected 2 to 1000")
-    return number
+def _number_within(kind: type[float], low: float, high: float) -> Callable[[str], float]:
+    def number(given: str) -> float:  # argparse reports a ValueError under this function's name
+        if not low <= kind(given) <= high:
+            raise argparse.ArgumentTypeError(f"{given} is not between {low:g} and {high:g}")
+        return kind(given)
 
-
-def _parse_seconds(given: str) -> float:
-    try:
-        number = float(given)
-    except ValueError:
-        number = 0.0
-    if not 0 < number < 1e6:
-        raise argparse.ArgumentTypeError(f"{given!r} is not a duration in seconds")
-    return number
-
-
-def _parse_loss(given: str) -> float:
-    try:
-        number = float(given)
-    except ValueError:
-        number = -1.0
-    if not 0 <= number <= 0.5:
-        raise argparse.ArgumentTypeError(f"{given!r} is not a share of packets, expected 0 to 0.5")
     return number
 
 

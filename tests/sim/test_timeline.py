@@ -129,7 +129,6 @@ def test_a_scenario_runs_with_the_seed_0(capsys: pytest.CaptureFixture[str]) -> 
     assert capsys.readouterr().out.startswith("seed 0")
 
 
-@pytest.mark.parametrize("option", ["--scenario", "--trial"])
-def test_the_command_runs_a_scenario(option: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([option, "leave", "--seed", "1"]) == 0
+def test_the_command_runs_a_scenario(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--scenario", "leave", "--seed", "1"]) == 0
     assert capsys.readouterr().out.endswith("leave: 0 missed the goal\n")
