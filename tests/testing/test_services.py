@@ -49,6 +49,25 @@ def test_each_change_of_a_service_waits_during_a_hold(serf_cluster, own_process)
     assert recorder.seen == ("passing", "critical", "passing")
 
 
+def test_the_change_of_a_failed_members_service_waits_during_a_hold(serf_cluster):
+    class Recorder:
+        seen = ()
+
+        @hookimpl
+        def service_changed(self, changes):
+            self.seen += tuple(change.after.is_healthy for change in changes)
+
+    cluster = serf_cluster(3)
+    cluster.set_service("n2", "web", "passing", port=80)
+    recorder = cluster.load(Recorder)
+    recorder.seen = ()
+    with cluster.hold():
+        cluster.fail("n2")
+        cluster.run(30)
+        assert cluster.stats().waiting == 1
+    assert recorder.seen == (False,)
+
+
 class Reader:
     def __init__(self, agent):
         self.agent, self.seconds, self.listed = agent, 1, None
