@@ -31,7 +31,7 @@ _IF_KEY = "; write the key in base64, which a Kubernetes Secret takes in stringD
 _IF_VALUE = ". If that is the value itself, move it above the first [table] of the file"
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class OutsideTable:
     """The table [from_env] or [from_file] of one configuration file."""
 

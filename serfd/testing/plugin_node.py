@@ -27,7 +27,7 @@ Tables = Mapping[str, Mapping[str, Any]]
 """The tables `[plugins.NAME]` of a configuration, by name."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class PluginNode:
     """The plugins of one node: their tables, which outlive its daemon, and the daemon that runs."""
 
@@ -169,7 +169,7 @@ class PluginNode:
         return name
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class PluginNodes:
     """The nodes that have a daemon, or had one. All others are bare nodes of the simulator.
 

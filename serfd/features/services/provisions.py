@@ -68,6 +68,8 @@ class Provisions(msgspec.Struct, eq=False):
     """Instances that were in maintenance before a restart, each with its plugin, until that has
     provided its instances again."""
 
+    __repr__ = object.__repr__  # a Struct's would show the headers of checks
+
     def replace(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> bool:
         """Replace all instances of a plugin; return whether that changes anything for `admit`."""
         entries = {key: existing for key, existing in self._entries.items() if key[0] != plugin}

@@ -45,6 +45,8 @@ class SharedReloads(Struct, eq=False):
     _files: dict[Sharer, None] = {}
     _batches: dict[tuple[str, ...], _Batch] = {}
 
+    __repr__ = object.__repr__  # a Struct's would show the commands' arguments
+
     def add(self, file: Sharer) -> None:
         """Let the reloads of other files wait for this one whenever it is due."""
         self._files[file] = None

@@ -96,6 +96,8 @@ class _Replies(Struct, eq=False):
     _copies_under_way: dict[tuple[str, bytes], deque[Question]] = {}
     """By member and payload, the copies of each question that is being worked on."""
 
+    __repr__ = object.__repr__  # a Struct's would show payloads
+
     def asked(self, arrived: Question, question: object) -> None:
         key = arrived.member, arrived.payload
         if key in self._copies_under_way:

@@ -192,6 +192,8 @@ class HeardQuery(Struct, eq=False):
     repeated: int = 0
     """How many times these messages were sent again."""
 
+    __repr__ = object.__repr__  # a Struct's would show the payload, which may be a key
+
     @property
     def event(self) -> Query:
         """The query as this node's owner sees it."""
