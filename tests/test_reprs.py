@@ -1,10 +1,7 @@
-"""Objects that hold secrets do not print them.
-
-The log names a callback that has no `__name__`, such as a `partial`, by its repr. That includes
-the reprs of its arguments, and of the object whose method it is.
-"""
+"""Objects that hold secrets do not print them, and neither does the name of a callback."""
 
 from dataclasses import fields, is_dataclass
+from functools import partial
 
 import pytest
 
@@ -17,7 +14,9 @@ from serfd.features.toolkit.shared_reloads import SharedReloads
 from serfd.plugin_host.api.plugin_topics import _Replies
 from serfd.protocol.serf.query_values import HeardQuery
 from serfd.rpc.records import RecordSender
+from serfd.testing import HookFailed
 from serfd.testing.plugin_node import PluginNode, PluginNodes
+from tests.plugins.agents import agent_in
 
 HOLDERS = {
     Run: "request",
@@ -44,3 +43,14 @@ def test_a_repr_does_not_show_a_secret(kind, field, monkeypatch):
         names = kind.__struct_fields__
     arguments = dict.fromkeys(names) | {field: "swordfish"}
     assert "swordfish" not in repr(kind(**arguments))
+
+
+def test_the_log_names_a_failed_partial_without_its_arguments(serf_cluster):
+    def log_in(password):
+        raise OSError("refused")
+
+    cluster = serf_cluster(1)
+    agent_in(cluster).later(1, partial(log_in, "swordfish"))
+    with pytest.raises(HookFailed, match="log_in") as failed:
+        cluster.run(2)
+    assert "swordfish" not in f"{failed.value}{cluster.log}"

@@ -138,3 +138,9 @@ def _encode_rest(error: UnicodeError) -> tuple[bytes, int]:
 
 
 codecs.register_error(ANY_TEXT, _encode_rest)
+
+
+def function_name(function: object) -> str:
+    """Return a callable's name for the log. Its repr could show a secret among its arguments."""
+    unbound = getattr(function, "func", function)  # of a `partial`
+    return getattr(function, "__name__", "") or getattr(unbound, "__name__", type(unbound).__name__)

@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 from serfd.agent.plugin_problems import stall_remedy
 from serfd.base.errors import ConfigError
 from serfd.base.limits import LimitedLog
-from serfd.base.text import error_text
+from serfd.base.text import error_text, function_name
 from serfd.plugin_host.api.plugin_ports import PluginPorts
 from serfd.plugin_host.hook_calls import (
     DONE,
@@ -156,7 +156,7 @@ class HookCaller:
 
     def call(self, function: Callable[[], object]) -> "Deferred[object]":
         """Call a function of the plugin like a hook; fires with its `Outcome`."""
-        call = HookCall(getattr(function, "__name__", repr(function)), about="()")
+        call = HookCall(function_name(function), about="()")
         result = self._begin(call, self._agent.hook_timeout, function)
         self._busy_changed()
         if not isinstance(result, Deferred):

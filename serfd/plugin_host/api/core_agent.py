@@ -30,6 +30,7 @@ from serfd.base.denials import permission_hint
 from serfd.base.errors import ConfigError
 from serfd.base.metrics import BOUNDS, Metrics, Unit
 from serfd.base.problems import HistoryEntry, NodeProblem
+from serfd.base.text import function_name
 from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.events import Event, Member, ServiceEvent
@@ -535,7 +536,7 @@ class TimedCall:
 def _step(function: Callable[..., object], args: Any, kwargs: Any) -> Step:
     """Bind the arguments to a function, which keeps its name for the log."""
     bound = partial(function, *args, **kwargs)
-    bound.__dict__["__name__"] = getattr(function, "__name__", None) or repr(function)
+    bound.__dict__["__name__"] = function_name(function)
     return TimedCall(bound)
 
 

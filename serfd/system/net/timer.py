@@ -5,6 +5,8 @@ from functools import partial
 from math import inf
 from typing import Any, Protocol, TypeAlias
 
+from serfd.base.text import function_name
+
 _ROUNDING = 1e-6
 """Seconds that `set_at` adds, because `now + (due - now)` can be a little less than `due`."""
 
@@ -43,7 +45,7 @@ class Timer:
         The function may be a coroutine, and it is not called after the plugin has stopped.
         """
         timer = cls(agent.reactor, function)
-        timer._later = partial(_in_plugin, agent, getattr(function, "__name__", repr(function)))
+        timer._later = partial(_in_plugin, agent, function_name(function))
         return timer
 
     @property
