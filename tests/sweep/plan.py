@@ -6,7 +6,6 @@ from math import inf
 from random import Random
 from typing import NamedTuple
 
-from serfd.base.package_files import bundled_plugins
 from serfd.sim.faults import Fault, Kind, draw_faults
 from tests.sweep import deploys, links, mirrors
 from tests.sweep.outputs import FILTERED, OUTPUTS
@@ -440,7 +439,7 @@ class Plan:
             plugins["health"] = {"checks": {"web": {"command": ["check"], "interval": "10m"}}}
         return {
             "node_name": name, "tags": tags, "retry_join": self.join, "retry_interval": "5s",
-            "plugin_dirs": [bundled_plugins(), mirrors.FOLDER],  # no search among packages
+            "plugin_dirs": [mirrors.FOLDER],
             "state_dir": str(folder), "enable_compression": False, "plugins": plugins, **more,
         }  # fmt: skip
 

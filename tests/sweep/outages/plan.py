@@ -4,7 +4,6 @@ import json
 from dataclasses import dataclass, field
 from random import Random
 
-from serfd.base.package_files import bundled_plugins
 from tests.plugins.containers.mock_engine import SOCKET
 from tests.sweep import links
 from tests.sweep.plan import Action
@@ -228,7 +227,7 @@ class OutagePlan:
             "tags": {tag: "yes" for tag, hosts in roles.items() if name in hosts},
             "services": services,
             "expected_instances": expected if name in self.expecting else {},
-            "return_timeout": f"{RETURN_TIMEOUT}s", "plugin_dirs": [bundled_plugins()],
+            "return_timeout": f"{RETURN_TIMEOUT}s",
             "state_dir": str(folder), "enable_compression": False, "plugins": plugins,
         }  # fmt: skip
 

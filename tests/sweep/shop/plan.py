@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
-from serfd.base.package_files import bundled_plugins
 from tests.plugins.containers.mock_engine import SOCKET
 from tests.sweep import links
 from tests.sweep.plan import Action
@@ -133,7 +132,6 @@ class ShopPlan:
             "profile": self.profile,
             "retry_join": self.names,
             "retry_interval": "5s",
-            "plugin_dirs": [bundled_plugins()],
             "state_dir": str(folder),
             "enable_compression": False,
         }
