@@ -169,7 +169,8 @@ class Audit:
     def targets(self, listings, monitors, may_drop):
         """A monitor keeps each target whatever fails, so that `up == 0` can fire for it.
 
-        It may drop one that has left, or for which `may_drop(reader, backend, now)` holds.
+        It may drop one that has left, or for which `may_drop(reader, backend, now)` holds. A
+        monitor that has left itself returns as a new member, and has to learn the targets again.
         """
         had = {}
         for now, lists in listings:
@@ -179,7 +180,8 @@ class Audit:
                 if listed is None:
                     continue
                 for backend in sorted(had.get(reader, ())):
-                    is_due = backend not in left and not may_drop(reader, backend, now)
+                    is_due = left.isdisjoint((backend, reader))
+                    is_due = is_due and not may_drop(reader, backend, now)
                     if self.shares.judges("targets stay listed", is_due) and backend not in listed:
                         yield Complaint(now, f"dropped target: {reader} no longer lists {backend}")
                 had[reader] = listed
