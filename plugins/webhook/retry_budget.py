@@ -1,4 +1,4 @@
-"""`RetryBudget`: decides whether a user event goes on waiting for the receiver. It has no I/O.
+"""`RetryBudget`: decides whether an event goes on waiting for the receiver. It has no I/O.
 
 If nothing was sent, or the receiver says that it is busy, the event cannot be at fault, and waits
 long. But a post that crashes the application behind a proxy gets 502 or no answer each time, and
@@ -7,7 +7,7 @@ must not hold up the later events for a day.
 
 from serfd.hooks import HttpReply
 
-from .timing import DOUBT_WAIT, OUTAGE_WAIT
+from .timing import CHANGE_WAIT, DOUBT_WAIT, OUTAGE_WAIT
 
 _BUSY = (429, 503)
 _DOUBTFUL = (0, 502, 504)
@@ -41,3 +41,13 @@ class RetryBudget:
         """Whether the event waits for a further attempt."""
         is_in_time = now < self._arrived_at + OUTAGE_WAIT and self._doubtful_for < DOUBT_WAIT
         return self._is_awaited and is_in_time
+
+
+class ChangeBudget(RetryBudget):
+    """The same for a change of members or services, which waits only for a busy receiver.
+
+    A member that gets no answer may be cut off, and would report false failures afterwards.
+    """
+
+    def note(self, reply: HttpReply, now: float, *, was_sent: bool) -> None:
+        self._is_awaited = reply.status in _BUSY and now < self._arrived_at + CHANGE_WAIT

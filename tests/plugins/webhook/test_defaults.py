@@ -111,6 +111,25 @@ def test_a_waiting_event_can_be_skipped(load, receiver):
     assert posted(cluster, receiver, 60) == ["v2"]
 
 
+@pytest.mark.parametrize("once", [False, True])
+@pytest.mark.parametrize(
+    ("busy_for", "table", "is_posted"),
+    [(120, {}, True), (700, {}, False), (120, {"hook_timeout": "30s"}, False)],
+)
+def test_a_members_failure_waits_for_a_busy_receiver(
+    load, receiver, once, busy_for, table, is_posted
+):
+    cluster = load(3, ["user:deploy", "member-failed"], once=once, **table)
+    receiver.refuses, receiver.refusal = lambda post: True, (503, {})
+    cluster.fail("n3")
+    with cluster.errors_allowed():
+        cluster.run(busy_for)
+    receiver.refuses = lambda post: False
+    cluster.run(90)
+    posters = 1 if once else 2
+    assert [post["event"] for post in receiver.posts()] == ["member-failed"] * posters * is_posted
+
+
 def test_a_member_that_was_cut_off_reports_no_false_failures_afterwards(load, receiver):
     cluster = load(3, events=["user:deploy", "member-failed"])
     cluster.unload("webhook", on=["n2", "n3"])

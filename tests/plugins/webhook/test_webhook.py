@@ -205,7 +205,7 @@ def test_a_rejected_post_is_not_retried(status, hosted, receiver, caplog):
 
 @pytest.mark.slow
 def test_delays_between_attempts_double_up_to_a_minute_and_are_random(host, receiver):
-    receiver.answer = (503, {})
+    receiver.answer = (502, {})
     hosted = host(f"http://{receiver.address}", timeout=1.0)
     hosted.agent.hook_timeout = Seconds(600)
     finished = hosted.happens("member-join", member("n2"))
@@ -448,7 +448,7 @@ def test_a_reload_reads_the_ca_file_again(serf_cluster, receiver, tmp_path):
 # Secrets and invalid settings
 
 
-@pytest.mark.parametrize("status", [400, 503])
+@pytest.mark.parametrize("status", [400, 502])
 def test_no_secret_is_logged(status, host, receiver, caplog):
     caplog.set_level(logging.DEBUG)
     receiver.answer = (status, {})
