@@ -120,6 +120,9 @@ class Deliveries:
         """Whether the mailbox has dropped an event since it was last empty."""
         self.has_given_up = False
         """Whether a stopping plugin's time for its waiting events is up, so it gets no more."""
+        self._call_began_at = 0.0
+        self._call_took = 0.0
+        """Seconds of the last call for an event that did not return at once."""
         self._is_call_log_read = False
         self._tracks_own_work = self.reports_outcomes = plugin.traits.tracks_own_work
         """Whether the plugin says itself what it has done, so its hook's return means nothing."""
@@ -375,6 +378,15 @@ class Deliveries:
         own, self.mailbox = self.mailbox, Mailbox()
         return own
 
+    def should_keep_rest(self, deadline: float) -> bool:
+        """Whether a stop should leave the stored events to the next start, and begin no more.
+
+        That is so if the next call might be cancelled at the deadline, judging by the last one.
+        """
+        if self.under_way is not None or not (self._keeping.guards_hook and self.mailbox.is_stored):
+            return False
+        return self._clock.seconds() + 2 * self._call_took > deadline
+
     def give_up(self) -> None:
         """Deliver nothing more to a stopping plugin whose time is up, and drop what is not stored.
 
@@ -489,7 +501,8 @@ class Deliveries:
 
     def _deliver(self) -> None:
         """Deliver waiting events for up to `SLICE` seconds, or until a hook or the disk waits."""
-        until = self._clock.seconds() + SLICE
+        self._call_began_at = self._clock.seconds()
+        until = self._call_began_at + SLICE
         self._is_call_log_read = is_read(_calls_log, logging.DEBUG)
         # A stored mailbox is not ready while it waits for the disk, and then calls `schedule`.
         while self._is_next_ready() and self._make_way():
@@ -571,6 +584,7 @@ class Deliveries:
     # After a hook.
 
     def _delivered(self, result: HookResult) -> None:
+        self._call_took = self._clock.seconds() - self._call_began_at
         if not isinstance(self._caller, HookCaller):
             self.mailbox.ahead_wanted = min(2 * self._begun_of_last_batch + 1, AHEAD_MAX)
         self._handled(result)

@@ -5,6 +5,7 @@ Queries, HTTP requests and timers do not wait in the mailbox.
 """
 
 import logging
+import math
 import time
 from collections.abc import Callable
 from functools import partial
@@ -64,6 +65,7 @@ class PluginRunner:
         self._restart = Timer(self.clock, self.start)
         self._drained = Deferred[None]()
         """Fires when the stopping plugin has handled its waiting events, or its time is up."""
+        self._drain_ends_at = math.inf
         self._settings_taken = Deferred[None]()
         """Fires when the next call of `reload` has ended, or the plugin turns out not to run."""
         self.is_awaited = False
@@ -235,6 +237,7 @@ class PluginRunner:
                 return self._drained
         deadline = Timer(self.clock, self._give_up)
         deadline.set(limit)
+        self._drain_ends_at = deadline.due
         # After a restart, a stored mailbox may still be waiting for the list of members.
         self.deliveries.mailbox.end_wait()
         self.deliveries.schedule()
@@ -346,13 +349,13 @@ class PluginRunner:
         taken.callback(None)
 
     def _check_drained(self) -> None:
-        if (
-            self.state is PluginState.DRAINING
-            and not self._caller.is_busy
-            and self.deliveries.is_drained
-        ):
+        if self.state is not PluginState.DRAINING or self._caller.is_busy:
+            return
+        if self.deliveries.is_drained:
             self._enter(PluginState.DRAINED)
             self._drained.callback(None)
+        elif self.deliveries.should_keep_rest(self._drain_ends_at):
+            self._give_up()
 
     def _give_up(self) -> None:
         """End a stopping plugin's time for events: drop what still waits, and cancel its hooks."""

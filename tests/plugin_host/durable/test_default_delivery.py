@@ -7,6 +7,7 @@ import pytest
 from serfd.agent.last_run import BEHIND_FILE, FILE, Boot
 from serfd.base.errors import CommandError
 from serfd.base.problems import HistoryEntry
+from serfd.hooks import hookimpl
 from serfd.plugin_host.durable import mailbox
 from serfd.plugin_host.durable.journal_file import JournalFile
 from serfd.system.storage.history_file import HistoryFile
@@ -96,6 +97,30 @@ def test_a_stop_cancels_a_slow_hook_for_good_and_keeps_the_events_behind_it(star
     op.slow.clear()
     restart(op)
     assert (op.begun, failed(op)) == (["running", "waiting"], ["running"])
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_stop_begins_no_call_that_it_would_have_to_cut_off(serf_cluster, tmp_path, own_process):
+    begun, done = [], []
+
+    class Deploy:
+        @hookimpl
+        async def user_event(self, agent, event):
+            begun.append(event.name)
+            await agent.sleep(2)
+            done.append(event.name)
+
+    cluster = serf_cluster(2, state_dir=str(tmp_path))
+    cluster.load(Deploy, own_process=own_process)
+    names = [f"v{number}" for number in range(12)]
+    for name in names:
+        cluster.simulation.user_event("n2", name)
+    cluster.run(0.5)
+    cluster.stop("n1")
+    assert 3 < len(done) < len(names)
+    cluster.restart("n1")
+    cluster.run(30)
+    assert begun == done == names
 
 
 def test_a_hook_that_a_reload_cancels_does_not_begin_again(start):
