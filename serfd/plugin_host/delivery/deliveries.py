@@ -27,7 +27,7 @@ from twisted.internet.interfaces import IReactorTime
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.agent.fate import Runs
 from serfd.agent.mailbox import Delivery, Lost, Mailbox, Pending
-from serfd.events import MemberEvent, ServiceEvent, UserEvent
+from serfd.events import MemberEvent, ServiceEvent, Trust, UserEvent
 from serfd.plugin_host.delivery.failure_policy import CRASHES_MAX, FailurePolicy
 from serfd.plugin_host.delivery.hold_up import HoldUp
 from serfd.plugin_host.delivery.keeping import keeping_of, lets_changes_pass, repeats_cut_off
@@ -378,14 +378,18 @@ class Deliveries:
         own, self.mailbox = self.mailbox, Mailbox()
         return own
 
-    def should_keep_rest(self, deadline: float) -> bool:
-        """Whether a stop should leave the stored events to the next start, and begin no more.
+    def keep_rest_if_late(self, deadline: float) -> None:
+        """Leave the stored events to the next start if a stop might cancel their next call.
 
-        That is so if the next call might be cancelled at the deadline, judging by the last one.
+        The last call is the measure. Events that no start would run are still delivered.
         """
         if self.under_way is not None or not (self._keeping.guards_hook and self.mailbox.is_stored):
-            return False
-        return self._clock.seconds() + 2 * self._call_took > deadline
+            return
+        is_resumed = self._plugin.durable or self._plugin.agent.trust is not Trust.LEFT
+        if is_resumed and self._clock.seconds() + 2 * self._call_took > deadline:
+            waiting = len(self.mailbox)
+            self.mailbox.leave_stored()
+            self._log_kept(waiting - len(self.mailbox))
 
     def give_up(self) -> None:
         """Deliver nothing more to a stopping plugin whose time is up, and drop what is not stored.
@@ -402,10 +406,17 @@ class Deliveries:
         if delivery is not None and is_in_hook and self._repeats_cut_off(delivery.pending):
             delivery.put_back(is_cut_off=True)
         if self.mailbox and (self.mailbox.is_stored or self._plugin.durable):
-            line = "plugin %s: stopping, %d waiting events are kept"
-            log.info(line, self._plugin.name, len(self.mailbox))
+            stored = sum(map(self._keeping.stores, self.mailbox))
+            self._log_kept(stored)
+            if changes := len(self.mailbox) - stored:
+                line = "plugin %s: stopping, %d waiting changes are not delivered"
+                log.info(line, self._plugin.name, changes)
         elif self.mailbox:
             self._drop_waiting()
+
+    def _log_kept(self, count: int) -> None:
+        if count:
+            log.info("plugin %s: stopping, %d waiting events are kept", self._plugin.name, count)
 
     def _repeats_cut_off(self, event: Pending) -> bool:
         return repeats_cut_off(self._plugin) or self.makes_up_for(event)

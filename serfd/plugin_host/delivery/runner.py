@@ -351,11 +351,10 @@ class PluginRunner:
     def _check_drained(self) -> None:
         if self.state is not PluginState.DRAINING or self._caller.is_busy:
             return
+        self.deliveries.keep_rest_if_late(self._drain_ends_at)
         if self.deliveries.is_drained:
             self._enter(PluginState.DRAINED)
             self._drained.callback(None)
-        elif self.deliveries.should_keep_rest(self._drain_ends_at):
-            self._give_up()
 
     def _give_up(self) -> None:
         """End a stopping plugin's time for events: drop what still waits, and cancel its hooks."""

@@ -123,6 +123,53 @@ def test_a_stop_begins_no_call_that_it_would_have_to_cut_off(serf_cluster, tmp_p
     assert begun == done == names
 
 
+def with_slow_deploy(cluster, *behind):
+    """Begin a deploy of 8 s with quick events behind it, and return the list of ended calls."""
+    done = []
+
+    class Deploy:
+        @hookimpl
+        async def user_event(self, agent, event):
+            await agent.sleep(8 if event.name == "deploy" else 0.1)
+            done.append(event.name)
+
+        @hookimpl
+        def member_update(self, members):
+            done.append("update")
+
+    cluster.load(Deploy)
+    for name in ("deploy", *behind):
+        cluster.simulation.user_event("n2", name)
+    cluster.run(0.5)
+    return done
+
+
+def test_a_stop_delivers_the_unstored_changes_behind_the_events_that_it_keeps(
+    serf_cluster, tmp_path
+):
+    cluster = serf_cluster(2, state_dir=str(tmp_path))
+    done = with_slow_deploy(cluster, "purge")
+    cluster.simulation.update_tags("n2", {"role": "web"})
+    cluster.run(1)
+    cluster.stop("n1")
+    assert done == ["deploy", "update"]
+    assert "stopping, 1 waiting events are kept" in cluster.log
+    cluster.restart("n1")
+    cluster.run(10)
+    assert done.count("purge") == 1
+
+
+@pytest.mark.parametrize("end", ["unload", "leave"])
+def test_events_that_no_start_would_run_get_all_the_time_of_a_stop(serf_cluster, tmp_path, end):
+    cluster = serf_cluster(2, state_dir=str(tmp_path))
+    done = with_slow_deploy(cluster, "purge")
+    if end == "unload":
+        cluster.unload()
+    else:
+        cluster.leave("n1")
+    assert done == ["deploy", "purge"]
+
+
 def test_a_hook_that_a_reload_cancels_does_not_begin_again(start):
     op = start()
     op.slow = {"running"}
