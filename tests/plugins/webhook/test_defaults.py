@@ -130,6 +130,56 @@ def test_a_members_failure_waits_for_a_busy_receiver(
     assert [post["event"] for post in receiver.posts()] == ["member-failed"] * posters * is_posted
 
 
+@pytest.mark.parametrize("once", [False, True])
+def test_changes_wait_for_ten_minutes_in_all_and_not_each(load, receiver, once):
+    body = '{"text": "$event $name"}'
+    cluster = load(5, ["user:deploy", "member-failed", "member-leave"], once=once, body=body)
+    cluster.unload("webhook", on=cluster.names[1:])
+    receiver.refuses, receiver.refusal = lambda post: "member" in post["text"], (503, {})
+    with cluster.errors_allowed():
+        cluster.fail("n3")
+        cluster.leave("n4")
+        cluster.fail("n5")
+        send(cluster, "v1")
+        assert len(posted(cluster, receiver, 800)) == 1
+
+
+def test_a_change_that_has_waited_behind_another_keeps_its_time(load, receiver):
+    cluster = load(4, ["member-failed", "member-leave"])
+    cluster.unload("webhook", on=cluster.names[1:])
+    receiver.refuses, receiver.refusal = lambda post: True, (503, {})
+    cluster.fail("n3")
+    cluster.leave("n4")
+    left_by = cluster.plugin("webhook")._agent.wall_clock()
+    cluster.run(200)
+    receiver.refuses = lambda post: False
+    cluster.run(90)
+    _, leave = receiver.posts()
+    assert datetime.fromisoformat(leave["time"]).timestamp() < left_by + 1
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_a_proxy_that_was_cut_off_too_gets_no_false_failures_afterwards(load, receiver, once):
+    cluster = load(3, ["member-failed"], once=once)
+    cluster.unload("webhook", on=["n2", "n3"])
+    receiver.refuses, receiver.refusal = lambda post: True, (503, {})
+    with cluster.errors_allowed(), cluster.partition("n1"):
+        cluster.run(200)
+    receiver.refuses = lambda post: False
+    cluster.run(90)
+    assert receiver.posts() == []
+
+
+def test_the_survivor_of_a_pair_waits_for_a_busy_receiver(load, receiver):
+    cluster = load(2, ["member-failed"])
+    receiver.refuses, receiver.refusal = lambda post: True, (503, {})
+    cluster.fail("n2")
+    cluster.run(120)
+    receiver.refuses = lambda post: False
+    cluster.run(90)
+    assert [post["event"] for post in receiver.posts()] == ["member-failed"]
+
+
 def test_a_member_that_was_cut_off_reports_no_false_failures_afterwards(load, receiver):
     cluster = load(3, events=["user:deploy", "member-failed"])
     cluster.unload("webhook", on=["n2", "n3"])
