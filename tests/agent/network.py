@@ -136,9 +136,6 @@ class Wire:
         self._network, self._near, self._far = network, near, far
         self._is_open = True
 
-    def doRead(self) -> None:
-        """Do nothing: no bytes have arrived yet."""
-
     def setTcpNoDelay(self, enabled: bool) -> None:
         """Do nothing: nothing is delayed."""
 

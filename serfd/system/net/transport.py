@@ -135,10 +135,6 @@ class StreamProtocol(StreamBase):
         if self._stream is None:
             peer = self.transport.getPeer()
             self._stream = self._listener.stream_accepted(self, peer_address(peer.host, peer.port))
-            # The request is usually there already. If many nodes join at once, the seed then
-            # answers them before their gossip competes for the CPU. Should this read find the end
-            # of the stream, the reactor finds it again.
-            self.transport.doRead()
         for data in self._unsent:
             self.transport.write(data)
         self._unsent.clear()

@@ -141,9 +141,6 @@ class Pipe(StringTransport):
         self.aborted = True
         super().abortConnection()
 
-    def doRead(self) -> None:
-        """Do nothing: no bytes have arrived yet."""
-
     def setTcpNoDelay(self, enabled: bool) -> None:
         self.no_delay = enabled
 
@@ -579,7 +576,6 @@ def exchange(caller: Harness, answerer: Harness) -> tuple[FakeTransport, FakeTra
         FakeTransport(server, isServer=True, hostAddress=there, peerAddress=here),
         FakeTransport(client, isServer=False, hostAddress=here, peerAddress=there),
     )
-    ends[0].doRead = lambda: None  # no bytes have arrived yet
     connect(server, ends[0], client, ends[1]).flush()
     return ends
 

@@ -107,20 +107,6 @@ def test_a_flood_of_datagrams_leaves_time_for_everything_else(hand_turned, recor
         assert len(recorder.packets) == turn * DATAGRAMS_PER_TURN
 
 
-@pytest.mark.parametrize("ends", [False, True])
-def test_a_stream_is_read_in_the_iteration_that_accepts_it(hand_turned, recorder, ends):
-    port = hand_turned.listenTCP(0, AcceptFactory(recorder), interface=HOST)
-    with socket.create_connection((HOST, port.getHost().port)) as tcp:
-        if ends:
-            tcp.shutdown(socket.SHUT_WR)
-        else:
-            tcp.sendall(b"request")
-        hand_turned.turn()
-        assert recorder.data == {1: b"" if ends else b"request"}
-        hand_turned.turn()
-        assert recorder.closed == ([(1, None)] if ends else [])
-
-
 def test_a_datagram_that_causes_an_error_does_not_close_the_port(hand_turned, monkeypatch):
     class Failing(DatagramProtocol):
         calls = 0
