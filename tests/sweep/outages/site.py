@@ -95,7 +95,8 @@ class Host:
                 site.deploys.ran(self.name, works=works)
             warns = program == "disk" and self.faults["reserve"]
             status = (1 if warns else 0) if works else 2
-            result = ProcessResult(status, b"", b"", timed_out=False, seconds=PROGRAM_TIME)
+            output = b"DISK WARNING - little space is left\n" if status == 1 else b""
+            result = ProcessResult(status, output, b"", timed_out=False, seconds=PROGRAM_TIME)
             daemon.reactor.callLater(0, lambda: ended.called or ended.callback(result))
 
         ended, works, daemon = Deferred(), not self.faults[program], self.daemon
