@@ -31,6 +31,7 @@ KEYS = [base64.b64encode(letter * 16).decode() for letter in (b"a", b"b", b"c")]
 FOREVER = {"ttl": "876000h"}
 TURN = 2
 """Seconds between the turns of the jobs."""
+REJOINED = "Re-joined to previously known node"
 OWN_HOSTS = "127.0.0.1 localhost\n"
 
 INBOX = """
@@ -149,9 +150,11 @@ class Node:
         self.starts.append(f"serfd {version} started")
         self.agent.launch(before.bind, before.rpc_addr)
         self.agent.wait_until_ready()
+        # After a slow start, a peer's state may wait in the socket, and nobody is left to rejoin.
+        signs = (REJOINED, "The list of members is trusted again")
         until(
-            f"{self.name} rejoins from its snapshot",
-            lambda: "Re-joined to previously known node" in self.agent.log()[log_end:],
+            f"{self.name} is back in its cluster",
+            lambda: any(sign in self.agent.log()[log_end:] for sign in signs),
         )
 
     def write(self, label):
@@ -317,6 +320,7 @@ def test_a_rolling_upgrade_with_a_rollback_of_one_node_loses_nothing(agents, tmp
     for node in cluster.nodes:
         node.switch_to(NEW)
         cluster.check()
+    assert any(REJOINED in node.agent.log().rpartition("running!")[2] for node in cluster.nodes)
 
     cluster.rotate_key(n2, KEYS[2])
     n2.write("new")
