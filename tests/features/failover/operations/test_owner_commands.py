@@ -3,7 +3,7 @@
 from functools import partial
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import ensureDeferred
 
 from serfd.hooks import CommandError, Owners
 from tests.features.failover.operations.lamps import (
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.slow
 
 def drain(cluster, name, timeout=10):
     resources(cluster, name).set_drained(is_drained=True)
-    return result(cluster, Deferred.fromCoroutine(resources(cluster, name).handed_over(timeout)))
+    return result(cluster, ensureDeferred(resources(cluster, name).handed_over(timeout)))
 
 
 # Listing.
@@ -319,7 +319,7 @@ def test_a_drain_that_does_not_end_names_the_cause(lamps, failing, cause):
     FAILING.add(failing)
     assert drain(cluster, "n1", timeout=2) == [f"lamp lamp is not handed over: {cause}"]
     FAILING.clear()
-    assert result(cluster, Deferred.fromCoroutine(resources(cluster, "n1").handed_over(10))) == []
+    assert result(cluster, ensureDeferred(resources(cluster, "n1").handed_over(10))) == []
     assert {"n2"} == RUNNING
 
 
@@ -348,7 +348,7 @@ def test_the_drain_of_a_key_without_a_lease_waits_for_a_newcomer(serf_cluster, s
     cluster.join("n2")
     resources(cluster, "n1").set_drained(is_drained=True)
     kept = []
-    Deferred.fromCoroutine(resources(cluster, "n1").handed_over(30)).addCallback(kept.append)
+    ensureDeferred(resources(cluster, "n1").handed_over(30)).addCallback(kept.append)
     cluster.run(2)
     assert kept == []
     if not stays:
