@@ -839,7 +839,7 @@ def test_a_slow_disk_gets_one_write_of_a_watermark_at_a_time(serf_cluster):
             in_thread = agent.in_thread
 
             def slowly(function, *args):
-                if args and str(args[0]).endswith(".json"):
+                if any(str(arg).endswith(".json") for arg in args):
                     writes.append(cluster.now)
                 return agent.sleep(7).addCallback(lambda _: in_thread(function, *args))
 
