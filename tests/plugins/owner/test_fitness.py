@@ -230,6 +230,14 @@ def test_without_requires_a_critical_holder_warns_while_another_is_healthy(serf_
     assert (programs.problems("owner", "n1"), programs.story()) == ([], "")
 
 
+@pytest.mark.parametrize("limit", [{}, {"give_up_after": "5s"}])
+def test_a_working_database_stays_although_an_unrelated_check_is_critical(serf_cluster, limit):
+    cluster, programs = checked(serf_cluster, sticky=True, **limit, **MAJORITY)
+    report(cluster, "critical", "n1", check="disk")
+    cluster.run(150)
+    assert (programs.running, programs.story()) == ({"ip@n1"}, "")
+
+
 def test_a_healthy_member_is_proposed_only_while_it_has_the_table(serf_cluster):
     def advice():
         return [each for each in programs.problems("owner", "n1") if "is healthy" in each]

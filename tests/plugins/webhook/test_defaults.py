@@ -51,6 +51,16 @@ def test_events_wait_for_the_receiver_and_across_a_restart_with_their_time(load,
     assert all(datetime.fromisoformat(post["time"]).timestamp() - began < 2 for post in posts)
 
 
+@pytest.mark.parametrize(("events", "is_stored"), [(["problems"], False), (["user"], True)])
+def test_a_webhook_for_problems_stores_no_payload(load, receiver, events, is_stored):
+    cluster = load(events=events)
+    receiver.unplug()
+    send(cluster, "secret-marker")
+    folder = cluster.plugin("webhook")._agent.state_dir
+    stored = b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())
+    assert (b"secret-marker" in stored) is is_stored
+
+
 def test_events_of_other_names_take_no_room_and_stay_off_the_disk(load, receiver):
     cluster = load()
     receiver.unplug()
