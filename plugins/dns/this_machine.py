@@ -3,16 +3,10 @@
 from collections.abc import Callable, Collection
 from ipaddress import ip_address
 
-from serfd.hooks import netlink_request
+from serfd.hooks._bundled import link_addresses
 
 MAX_AGE = 1.0
 """Seconds for which the machine's addresses are used before they are read again."""
-
-# Numbers of rtnetlink(7).
-_GET_ADDRESSES = 22
-_HEAD_SIZE = 8
-_IFA_ADDRESS = 1
-_IFA_LOCAL = 2
 
 
 class ThisMachine:
@@ -43,9 +37,7 @@ def is_loopback(host: str) -> bool:
 def _own_addresses() -> set[str]:
     """Return all but the link-local ones, which a machine on another link may have too."""
     try:
-        entries = netlink_request(_GET_ADDRESSES, bytes(_HEAD_SIZE))
+        found = [ip_address(entry.packed) for entry in link_addresses()]
     except OSError:  # a sandbox forbids netlink, or no descriptor is left
         return set()
-    # On a point-to-point link, IFA_ADDRESS is the address of the other end.
-    found = (ip_address(values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]) for _, values in entries)
     return {str(address) for address in found if not address.is_link_local}

@@ -13,13 +13,13 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 
 from serfd.hooks import netlink_request
+from serfd.hooks._bundled import pack_attributes, unpack_attributes
 
 _NETLINK_NETFILTER = 12
 # Message types: the subsystem in the high byte, the operation in the low one.
 _GET = 0x101
 _DELETE = 0x102
-# An attribute begins with its size and its type. The types follow, mostly CTA_* in the header.
-_ATTRIBUTE = struct.Struct("=HH")
+# The types of attributes, mostly CTA_* in the header.
 _NESTED = 0x8000
 _TUPLE_ORIG = 1 | _NESTED  # the addresses and ports as the client has sent them
 _STATUS = 3
@@ -76,14 +76,10 @@ def _filter(ip: IPv4Address | IPv6Address) -> dict[int, bytes]:
     # The filter by address exists since Linux 5.8. With IPv6 it is not used, because the kernel may
     # then return all connections except the wanted ones.
     if ip.version == 4:
-        wanted[_TUPLE_ORIG] = _attribute(_TUPLE_IP, _attribute(_DESTINATION[4], ip.packed))
-        wanted[_FILTER] = _attribute(_FILTER_ORIG_FLAGS, struct.pack("=L", _BY_DESTINATION))
+        destination = pack_attributes({_DESTINATION[4]: ip.packed})
+        wanted[_TUPLE_ORIG] = pack_attributes({_TUPLE_IP: destination})
+        wanted[_FILTER] = pack_attributes({_FILTER_ORIG_FLAGS: struct.pack("=L", _BY_DESTINATION)})
     return wanted
-
-
-def _attribute(kind: int, value: bytes) -> bytes:
-    """Return an attribute to nest in another. The size of `value` is a multiple of four bytes."""
-    return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value
 
 
 def _is_open(tcp: Mapping[int, bytes]) -> bool:
@@ -105,11 +101,5 @@ def _head(ip: IPv4Address | IPv6Address) -> bytes:
 def _inside(attributes: Mapping[int, bytes], *path: int) -> Mapping[int, bytes]:
     """Return the attributes that are nested at `path`; none if it is missing."""
     for step in path:
-        rest = attributes.get(step, b"")
-        found = {}
-        while rest:
-            size, kind = _ATTRIBUTE.unpack_from(rest)
-            found[kind] = rest[_ATTRIBUTE.size : size]
-            rest = rest[size + 3 & ~3 :]  # attributes are padded to four bytes
-        attributes = found
+        attributes = unpack_attributes(attributes.get(step, b""))
     return attributes

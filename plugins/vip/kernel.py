@@ -14,6 +14,7 @@ from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import NamedTuple, TypeAlias
 
 from serfd.hooks import netlink_request
+from serfd.hooks._bundled import link_addresses
 
 IPInterface: TypeAlias = IPv4Interface | IPv6Interface
 
@@ -32,7 +33,6 @@ _NUMBER = struct.Struct("=L")
 _GET_LINK = 18
 _NEW_ADDRESS = 20
 _DELETE_ADDRESS = 21
-_GET_ADDRESSES = 22
 _NEW_ROUTE = 24
 _GET_NETCONF = 82
 _NETCONFA_IFINDEX = 1
@@ -154,11 +154,10 @@ def is_router(interface: str) -> bool:
 def _entries(like: IPInterface) -> list[_Entry]:
     """Return the machine's addresses of one family, in the kernel's order."""
     entries = []
-    for head, values in netlink_request(_GET_ADDRESSES, _ADDRESS.pack(_family(like), 0, 0, 0, 0)):
-        _, prefix, flags, _, link = _ADDRESS.unpack(head)
-        address = ip_interface((values.get(_IFA_LOCAL) or values[_IFA_ADDRESS], prefix))
+    for link, packed, prefix, flags, label in link_addresses(_family(like)):
+        address = ip_interface((packed, prefix))
         # This plugin's addresses have its label, or else the flags and prefix that `add` sets.
-        is_virtual = values.get(_IFA_LABEL, b"").endswith(LABEL) or (
+        is_virtual = label.endswith(LABEL) or (
             flags & _DEPRECATED and (prefix == 32 if like.version == 4 else flags & _NO_DETECTION)
         )
         entries.append(_Entry(link, address, bool(flags & _PERMANENT or not is_virtual)))

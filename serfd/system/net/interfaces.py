@@ -4,23 +4,19 @@ import ipaddress
 import socket
 import struct
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
 from serfd.base.errors import UnavailableError
-from serfd.system.net.netlink import netlink_request
+from serfd.system.net.netlink import link_addresses, netlink_request
 
 _ROUTE = Path("/proc/net/route")
 
 # Structures and numbers of rtnetlink(7).
 _LINK = struct.Struct("=BxHiLL")
-_ADDRESS = struct.Struct("=BBBBL")
 _GET_LINKS = 18
-_GET_ADDRESSES = 22
-_IFA_ADDRESS = 1
-_IFA_LOCAL = 2
-_IFA_LABEL = 3
 _SECONDARY_OR_TEMPORARY = 0x01
 _DUPLICATE = 0x08
 _DEPRECATED = 0x20
@@ -98,10 +94,8 @@ def address_in(network: IPNetwork, *, key: str, interface: str = "") -> str:
 def holder_of(address: str) -> int:
     """Return the index of the interface that has an address, or 0. Raises UnavailableError."""
     packed = ipaddress.ip_address(address).packed
-    for head, values in _ask_kernel(_GET_ADDRESSES, _ADDRESS):
-        if packed == (values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]):
-            return int(_ADDRESS.unpack(head)[-1])
-    return 0
+    with _asking_kernel():
+        return next((entry.link for entry in link_addresses() if entry.packed == packed), 0)
 
 
 def multicast_interface(address: str) -> str:
@@ -207,7 +201,8 @@ def _default_route_interface() -> str:
 
 
 def _link_flags() -> dict[int, int]:
-    links = [_LINK.unpack(head) for head, _ in _ask_kernel(_GET_LINKS, _LINK)]
+    with _asking_kernel():
+        links = [_LINK.unpack(head) for head, _ in netlink_request(_GET_LINKS, bytes(_LINK.size))]
     return {index: flags for _, _, index, flags, _ in links}
 
 
@@ -220,14 +215,13 @@ class _AssignedAddress(NamedTuple):
 
 def _addresses() -> list[_AssignedAddress]:
     """Return the host's own addresses, IPv4 first."""
+    with _asking_kernel():
+        entries = link_addresses()
     found: list[tuple[int, IPInterface, int]] = []
-    for head, values in _ask_kernel(_GET_ADDRESSES, _ADDRESS):
-        _, prefix, flags, _, index = _ADDRESS.unpack(head)
+    for index, packed, prefix, flags, label in entries:
         is_expiring = flags & (_DEPRECATED | _PERMANENT) == _DEPRECATED
-        if is_expiring or values.get(_IFA_LABEL, b"").endswith(b":serfd\0"):
+        if is_expiring or label.endswith(b":serfd\0"):
             continue  # about to expire, or a virtual address of the plugin `vip`
-        # On a point-to-point link, IFA_ADDRESS is the address of the other end.
-        packed = values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]
         found.append((index, ipaddress.ip_interface((packed, prefix)), flags))
     subnets: defaultdict[int, set[IPNetwork]] = defaultdict(set)
     for index, address, _ in found:
@@ -252,9 +246,10 @@ def _is_stable(address: IPInterface, flags: int, subnets: Collection[IPNetwork])
     return not (is_single and any(address.ip in subnet for subnet in subnets))
 
 
-def _ask_kernel(kind: int, head: struct.Struct) -> list[tuple[bytes, dict[int, bytes]]]:
-    """Return the head and attributes of all links or all addresses. Raises UnavailableError."""
+@contextmanager
+def _asking_kernel() -> Iterator[None]:
+    """Raise UnavailableError if a request for the links or the addresses fails."""
     try:
-        return netlink_request(kind, bytes(head.size))
+        yield
     except OSError as error:
         raise UnavailableError(f"cannot list this host's addresses: {error.strerror}") from None
