@@ -10,7 +10,7 @@ import secrets
 from dataclasses import dataclass
 from typing import Any
 
-from serfd.hooks import Address, Agent, NodeProblem, ProblemSlot
+from serfd.hooks import Address, Agent, NodeProblem, ProblemSlot, Timer
 
 from .lookup import Lookup
 from .messages import NAME_SIZE_MAX, Name, encode_labels
@@ -33,7 +33,9 @@ class LoopTest:
         self._tested_at = -math.inf
         self._lookup: Lookup | None = None
         self._has_come_back = False
-        self._repetition: Any = None
+        self._unanswered: Question
+        """The question that has raised the suspicion."""
+        self._repetition = Timer(self.reactor, self._test)
 
     @property
     def has_found_loop(self) -> bool:
@@ -43,7 +45,8 @@ class LoopTest:
     def suspect(self, question: Question) -> None:
         """The recursor has not answered this question: test it, unless that was just done."""
         if not self.has_found_loop and self.reactor.seconds() >= self._tested_at + TEST_INTERVAL:
-            self._test(question)
+            self._unanswered = question
+            self._test()
 
     def recognizes(self, name: Name) -> bool:
         """Return whether an incoming query is the current test; if so, note that it came back."""
@@ -56,15 +59,14 @@ class LoopTest:
         """Stop testing."""
         if self._lookup is not None:
             self._lookup.close()
-        if self._repetition is not None and self._repetition.active():
-            self._repetition.cancel()
+        self._repetition.cancel()
 
-    def _test(self, question: Question) -> None:
-        name = (secrets.token_hex(8).encode(), *question.name)
+    def _test(self) -> None:
+        name = (secrets.token_hex(8).encode(), *self._unanswered.name)
         if len(encode_labels(name)) < NAME_SIZE_MAX:
             self._tested_at = self.reactor.seconds()
             self._has_come_back = False
-            test = Question(name, question.kind)
+            test = Question(name, self._unanswered.kind)
             self._lookup = Lookup(self.reactor, [self.recursor], test, self._tested)
             self._lookup.start()
 
@@ -78,6 +80,4 @@ class LoopTest:
             self.agent.logger.warning("the recursor %s passes queries back", self.recursor)
         remedy = "in recursors, name the servers of your network, not a resolver that asks serfd"
         self._problem.set(NodeProblem("recursor", cause, remedy))
-        # Test again later, to see the loop end. `[1:]` drops the random label that `_test` added.
-        question = Question(lookup.question.name[1:], lookup.question.kind)
-        self._repetition = self.reactor.callLater(TEST_INTERVAL, self._test, question)
+        self._repetition.set(TEST_INTERVAL)  # to see the loop end

@@ -13,7 +13,7 @@ from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IUDPTransport
+from twisted.internet.interfaces import IUDPTransport
 
 from serfd.base.address import map_host
 from serfd.base.errors import CommandError, NodeStopped
@@ -39,6 +39,7 @@ from serfd.protocol.effects import (
 )
 from serfd.protocol.serf.node import Node
 from serfd.system.net.alarm import Alarm, Clock
+from serfd.system.net.timer import Timer
 from serfd.system.net.transport import ConnectFactory, StreamProtocol
 from serfd.system.net.wall_clock import WallClock
 from serfd.system.storage.queued_output import BATCH
@@ -113,7 +114,7 @@ class Driver:
         self._is_ipv6 = False
         self._links: dict[StreamId, StreamProtocol] = {}
         self._connectors: dict[StreamId, Any] = {}
-        self._abort_timers: dict[StreamId, IDelayedCall] = {}
+        self._abort_timers: dict[StreamId, Timer] = {}
         self._waiting: dict[Command[Any], Deferred[Any]] = {}
         self._answer_callbacks: dict[Command[Any], Callable[[Any], None]] = {}
         self._effects: deque[Effect] = deque()
@@ -474,15 +475,9 @@ class Driver:
             del self._links[stream]
             connector.disconnect()
         else:
-            self._abort_timers[stream] = self._reactor.callLater(
-                CLOSE_GRACE, self._abort_unclosed, stream
-            )
-
-    def _abort_unclosed(self, stream: StreamId) -> None:
-        del self._abort_timers[stream]
-        link = self._links.get(stream)
-        if link is not None:
-            link.abort()
+            abort_timer = Timer(self._reactor, link.abort)
+            abort_timer.set(CLOSE_GRACE)
+            self._abort_timers[stream] = abort_timer
 
     def _set_alarm(self) -> None:
         due = self._node.next_wakeup()
