@@ -1,5 +1,6 @@
 """The table of paths, which answers requests and describes itself in `/openapi.json`."""
 
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any, NamedTuple, TypeAlias, TypeVar
@@ -103,12 +104,12 @@ class Router:
 
     def __init__(self, routes: Sequence[Route]) -> None:
         self._plain: dict[str, dict[str, Route]] = {}
-        self._patterns: dict[tuple[str, ...], dict[str, Route]] = {}
+        self._patterns: dict[str, dict[str, Route]] = {}
+        """By regular expression. These are compiled at their first use, to keep the start fast."""
         # Longer paths first, because `{id}` in a shorter one matches them too.
         for route in sorted(routes, key=lambda route: -route.path.count("/")):
             if "{" in route.path:
-                parts = tuple(route.path.split("/"))
-                self._patterns.setdefault(parts, {})[route.method] = route
+                self._patterns.setdefault(_pattern(route), {})[route.method] = route
             else:
                 self._plain.setdefault(route.path, {})[route.method] = route
 
@@ -117,21 +118,18 @@ class Router:
         routes = self._plain.get(path)
         if routes is not None:
             return Found(routes)
-        every = path.split("/")
         for pattern, routes in self._patterns.items():
-            takes_rest = pattern[-1] == "{id}" or next(iter(routes.values())).name_has_slashes
-            parts = path.split("/", len(pattern) - 1) if takes_rest else every
-            if len(pattern) == len(parts) and all(
-                wanted == part or wanted.startswith("{")
-                for wanted, part in zip(pattern, parts, strict=True)
-            ):
-                values = [
-                    decoded(part)
-                    for wanted, part in zip(pattern, parts, strict=True)
-                    if wanted.startswith("{")
-                ]
-                return Found(routes, values)
+            if found := re.fullmatch(pattern, path):
+                return Found(routes, list(map(decoded, found.groups())))
         return None
+
+
+def _pattern(route: Route) -> str:
+    """Return a regular expression for a route's path, with a group for each part like `{name}`."""
+    parts = ["([^/]*)" if "{" in part else re.escape(part) for part in route.path.split("/")]
+    if route.path.endswith("{id}") or route.name_has_slashes:
+        parts[-1] = "((?s:.*))"
+    return "/".join(parts)
 
 
 def options_of(request: HttpRequest, known: Mapping[str, str]) -> Mapping[str, Sequence[str]]:
