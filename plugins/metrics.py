@@ -11,7 +11,7 @@ pages, nothing can be changed, and there is no authentication.
 import json
 import platform
 import re
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from itertools import accumulate
@@ -24,6 +24,7 @@ from serfd.hooks import (
     HttpServer,
     Meta,
     Needs,
+    PluginStats,
     Status,
     Struct,
     hookimpl,
@@ -287,6 +288,10 @@ class Histogram(NamedTuple):
         return list(zip((*bounds, "+Inf"), accumulate(self.buckets), strict=True))
 
 
+Figure: TypeAlias = tuple[str, Labels, float]
+"""A family's name, labels and a value. Values with the same name and labels are added up."""
+
+
 class Figures(Collector):
     """A snapshot of all metrics, which a thread can read while the daemon continues to count."""
 
@@ -298,42 +303,18 @@ class Figures(Collector):
             name: Histogram(sample.bounds, tuple(sample.buckets), sample.sum, sample.unit)
             for name, sample in metrics.samples.items()
         }
-        self._stats = agent.stats()["serf"]
         self._plugins = agent.plugins()
-        self._problems = Counter((problem.kind, problem.severity) for problem in agent.problems())
-        self._status_counts = agent.status_counts()
-        self._members_version = agent.members_version
-        self._is_ready = is_ready
-        self._version = agent.version
+        self._state = [*_agent_state(agent, is_ready=is_ready), *_plugin_states(self._plugins)]
 
     def collect(self) -> Iterator[Metric]:
         """Yield each family with its values, for prometheus_client."""
         found = Found()
-        self._add_agent_state(found)
+        for figure in self._state:
+            found.put(*figure)
         self._add_daemon_metrics(found)
         self._add_plugin_metrics(found)
         yield from found.families()
         yield from ProcessCollector(registry=None).collect()
-
-    def _add_agent_state(self, found: "Found") -> None:
-        """Add the figures that come from the agent's state: members, problems, stats, plugins."""
-        put = found.put
-        put("serfd_build_info", (self._version, platform.python_version()), 1)
-        for status in (Status.ALIVE, Status.LEAVING, Status.LEFT, Status.FAILED):
-            put("serfd_members", (status.text,), self._status_counts[status])
-        put("serfd_members_version", (), self._members_version)
-        put("serfd_ready", (), self._is_ready)
-        for which, count in self._problems.items():
-            put("serfd_problems", which, count)
-        for key, (name, labels) in _STATS.items():
-            text = self._stats.get(key)
-            if text is not None:
-                put(name, labels, text == "true" if text in ("true", "false") else float(text))
-        for plugin in self._plugins:
-            put("serfd_plugin_state", (plugin.name, plugin.state), 1)
-            put("serfd_plugin_timeouts_total", (plugin.name,), plugin.timeouts)
-            put("serfd_plugin_merged_total", (plugin.name,), plugin.merged)
-            put("serfd_plugin_busy_seconds_total", (plugin.name,), plugin.seconds)
 
     def _add_daemon_metrics(self, found: "Found") -> None:
         """Add the daemon's counters, gauges and samples that `METRICS` lists."""
@@ -368,6 +349,31 @@ class Figures(Collector):
             if name.startswith(_PLUGINS):
                 family = f"serfd_plugin_sampled{_suffix(histogram.unit)}"
                 found.put_histogram(family, _plugin_and_metric(name), histogram)
+
+
+def _agent_state(agent: Agent, *, is_ready: bool) -> Iterator[Figure]:
+    """Yield the figures that come from the agent's state: members, problems and stats."""
+    yield "serfd_build_info", (agent.version, platform.python_version()), 1
+    counts = agent.status_counts()
+    for status in (Status.ALIVE, Status.LEAVING, Status.LEFT, Status.FAILED):
+        yield "serfd_members", (status.text,), counts[status]
+    yield "serfd_members_version", (), agent.members_version
+    yield "serfd_ready", (), is_ready
+    for problem in agent.problems():
+        yield "serfd_problems", (problem.kind, problem.severity), 1
+    stats = agent.stats()["serf"]
+    for key, (name, labels) in _STATS.items():
+        text = stats.get(key)
+        if text is not None:
+            yield name, labels, text == "true" if text in ("true", "false") else float(text)
+
+
+def _plugin_states(plugins: Sequence[PluginStats]) -> Iterator[Figure]:
+    for plugin in plugins:
+        yield "serfd_plugin_state", (plugin.name, plugin.state), 1
+        yield "serfd_plugin_timeouts_total", (plugin.name,), plugin.timeouts
+        yield "serfd_plugin_merged_total", (plugin.name,), plugin.merged
+        yield "serfd_plugin_busy_seconds_total", (plugin.name,), plugin.seconds
 
 
 def _plugin_and_metric(name: str) -> Labels:
