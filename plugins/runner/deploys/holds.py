@@ -25,7 +25,7 @@ def hold_before_gossip(agent: Agent, store: DeployStore) -> None:
 
 def is_added_by_reload(agent: Agent, store: DeployStore) -> bool:
     """Whether the plugin is new on a member that has been running, and so was not away."""
-    return agent.uptime > HOLD_TIME and not any(map(store.of, store.services))
+    return agent.uptime > HOLD_TIME and not store.records()
 
 
 def may_have_missed(agent: Agent, job: Job, store: DeployStore, *, seconds_away: float) -> bool:

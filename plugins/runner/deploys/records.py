@@ -104,6 +104,10 @@ class StoredDeploy(Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The words ` by AUTHOR` that end a sentence about the deploy; empty without an author."""
         return f" by {self.author}" if self.author else ""
 
+    def part_of(self, member: str) -> Entry:
+        """Return a member's entry in the deploy itself; `EXPECTED` if it has none."""
+        return self.parts.get(member, EXPECTED)
+
     def with_parts(self, entries: Mapping[str, Entry]) -> "StoredDeploy":
         """Return the record with those of these entries that are news, and with their result."""
         parts = dict(self.parts)

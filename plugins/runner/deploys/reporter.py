@@ -95,7 +95,7 @@ class Reporter:
 
     def step_of(self, member: str) -> Step:
         """Return the last that this member has heard of another one's step."""
-        return self._current_record().parts.get(member, EXPECTED).step
+        return self._current_record().part_of(member).step
 
     @property
     def rollback(self) -> StoredDeploy | None:
@@ -131,8 +131,7 @@ class Reporter:
     def is_ahead_of_others(self) -> bool:
         """Whether this member is done with a deploy of the service that others are still at."""
         return any(
-            record.result == "running"
-            and record.parts.get(self.agent.name, EXPECTED).step is Step.DONE
+            record.result == "running" and record.part_of(self.agent.name).step is Step.DONE
             for record in self.store.of(self.record.service)
         )
 

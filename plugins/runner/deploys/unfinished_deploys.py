@@ -45,13 +45,7 @@ class UnfinishedDeploys:
             self._timer.set_within(INQUIRY_INTERVAL)
 
     def _unfinished(self) -> list[StoredDeploy]:
-        store = self.store
-        return [
-            record
-            for service in store.services
-            for record in store.of(service)
-            if record.unfinished
-        ]
+        return [record for record in self.store.records() if record.unfinished]
 
     def _inquire(self) -> None:
         self.plan()
