@@ -113,7 +113,7 @@ def problem_rows(findings: Sequence[Mapping[str, Any]]) -> list[tuple[str, str]]
     for finding in findings:
         remedy = f"On {' or '.join(finding['nodes'])}: {finding['remedy']}"
         heading = "Error:" if finding["severity"] == "error" else "Warning:"
-        rows += [(heading, escape_line(finding["cause"])), ("", escape_line(remedy))]
+        rows += [(heading, finding["cause"]), ("", remedy)]
     return rows
 
 
@@ -123,7 +123,7 @@ def status_text(status: Mapping[str, Any], *, at_terminal: bool = False) -> str:
     rows += service_rows(status) + problem_rows(status.get("findings", ()))
     failed = status["failed"]
     for member in failed[:FAILED_SHOWN]:
-        rows.append(("Failed:", f"{escape_line(member['name'])} at {member['addr']}"))
+        rows.append(("Failed:", f"{member['name']} at {member['addr']}"))
     if len(failed) > FAILED_SHOWN:
         rows.append(("", f"and {len(failed) - FAILED_SHOWN} more"))
     return columns(rows)
@@ -139,20 +139,18 @@ def status_rows(status: Mapping[str, Any], *, at_terminal: bool) -> list[tuple[s
     if at_terminal and (status["failed"] or any(map(is_unwell, status["services"].values()))):
         fine += " (this node only; see serfctl status -all)"
     rows = [
-        ("Agent:", f"{escape_line(status['node'])} at {status['addr']}"),
-        ("State:", escape_line("; ".join(status["problems"])) or fine),
+        ("Agent:", f"{status['node']} at {status['addr']}"),
+        ("State:", "; ".join(status["problems"]) or fine),
         ("Members:", counts),
         ("Encrypted:", "yes" if status["encrypted"] else "no"),
         ("Health score:", f"{status['health_score']} (0 is best, higher is worse)"),
         ("Queues:", queues),
     ]
     if status["version"]:
-        rows.insert(
-            1, ("Version:", f"{escape_line(status['version'])}, since {_time(status['started'])}")
-        )
+        rows.insert(1, ("Version:", f"{status['version']}, since {_time(status['started'])}"))
     if "fail_after" in status and not status.get("fail_after_fallback"):
         how = f"{status['fail_after']}, watched by {status.get('fail_after_watchers')}"
-        rows.append(("Fail after:", escape_line(how)))
+        rows.append(("Fail after:", how))
     if status.get("holding_back"):
         how = "short of CPU time, so it sends less and may notice failures late"
         rows.append(("Holding back:", how))
@@ -161,7 +159,7 @@ def status_rows(status: Mapping[str, Any], *, at_terminal: bool) -> list[tuple[s
 
 def _time(started: str) -> str:
     """`2026-11-30T18:00:00Z` → `2026-11-30 18:00:00 UTC`."""
-    return escape_line(started.replace("T", " ").replace("Z", " UTC"))
+    return started.replace("T", " ").replace("Z", " UTC")
 
 
 def plugins_text(plugins: Sequence[Mapping[str, Any]]) -> str:
@@ -175,7 +173,7 @@ def plugins_text(plugins: Sequence[Mapping[str, Any]]) -> str:
         shown = state + (", durable" if plugin["Durable"] else "")
         if plugin.get("Once"):
             shown += ", once"
-        source = escape_line(plugin["Source"])
+        source = plugin["Source"]
         if plugin.get("Pid"):  # last, so that it moves no column
             source += f", pid {plugin['Pid']}"
         rows.append((name, shown, *(str(plugin[n]) for n in numbers), source))

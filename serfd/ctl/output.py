@@ -31,12 +31,12 @@ def address_text(member: Mapping[str, Any]) -> str:
 
 def members_text(members: Sequence[Mapping[str, Any]]) -> str:
     """Format one line per member, sorted by name (spec/cli 2); without members, an empty line."""
-    return columns(member_rows(members))
+    return aligned(member_rows(members))
 
 
 def detailed_text(members: Sequence[Mapping[str, Any]]) -> str:
     """Format as `members_text`, with two more columns for protocol versions."""
-    return columns(member_rows(members, detailed=True))
+    return aligned(member_rows(members, detailed=True))
 
 
 def member_rows(
@@ -72,6 +72,11 @@ def agent_name(stats: Mapping[str, Mapping[str, str]]) -> str:
 
 
 def columns(rows: Sequence[tuple[str, ...]]) -> str:
+    """Format rows as `aligned` does, with each cell escaped."""
+    return aligned([tuple(map(escape_line, row)) for row in rows])
+
+
+def aligned(rows: Sequence[tuple[str, ...]]) -> str:
     """Format rows of equal length as lines, all columns but the last padded to the widest cell."""
     if not rows:
         return "\n"
@@ -166,14 +171,12 @@ def keys_text(answer: Mapping[str, Any]) -> str:
     """Format all keys, with how many of the members have each."""
     nodes = answer.get("NumNodes")
     keys = sorted((answer.get("Keys") or {}).items())
-    return columns([(escape_line(key), f"[{count}/{nodes}]") for key, count in keys])
+    return columns([(key, f"[{count}/{nodes}]") for key, count in keys])
 
 
 def failures_text(messages: Mapping[str, str]) -> str:
     """Format the messages of members to a key command, one line each."""
-    rows = [
-        ("failed:", escape_line(node), escape_line(text)) for node, text in sorted(messages.items())
-    ]
+    rows = [("failed:", node, text) for node, text in sorted(messages.items())]
     return columns(rows) if rows else ""
 
 

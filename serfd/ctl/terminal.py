@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from serfd.base.text import escape_line
-from serfd.ctl.output import columns, member_name, member_rows
+from serfd.ctl.output import aligned, member_name, member_rows
 from serfd.ctl.service_output import unwell_instances
 
 TYPE_CHECKING = False
@@ -91,7 +91,7 @@ def members_screen(
 
 def table(rows: Sequence[tuple[str, ...]], *, coloured: bool, width: int | None = None) -> str:
     """Format a heading and rows whose third column is a status, in lines of at most `width`."""
-    text = "".join([line[:width] + "\n" for line in columns(rows).splitlines()])
+    text = "".join([line[:width] + "\n" for line in aligned(rows).splitlines()])
     if not coloured:
         return text
     # The status begins after the first two columns, each followed by two spaces.

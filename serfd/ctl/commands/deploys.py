@@ -103,5 +103,5 @@ def _remarks(deploy: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _table(rows: list[Any]) -> str:
-    lines = columns([tuple(map(escape_line, row)) for row in rows]).splitlines() or ["none"]
+    lines = columns(rows).splitlines() or ["none"]
     return "".join(f"  {line.rstrip()}\n" for line in lines)

@@ -97,25 +97,18 @@ def _diagnosis_text(diagnosis: Mapping[str, Any]) -> str:
     found = [*diagnosis["findings"], *diagnosis.get("advice", ())]
     errors = _errors(diagnosis)
     counts = f"{errors} error(s), {len(found) - errors} warning(s)" if found else "no fault found"
-    tested = escape_line(", ".join(diagnosis["tested"])) or "nobody"
+    tested = ", ".join(diagnosis["tested"]) or "nobody"
     return columns(
         [
             *problem_rows(found),
-            *[("Not tested:", escape_line(text)) for text in diagnosis["untested"]],
+            *[("Not tested:", text) for text in diagnosis["untested"]],
             ("Summary:", f"{counts}; tested with {tested}"),
         ]
     )
 
 
 def _history_text(entries: Sequence[Mapping[str, Any]]) -> str:
-    rows = [
-        (
-            local_time_text(entry["time"]),
-            escape_line(entry["member"]),
-            escape_line(entry["text"]),
-        )
-        for entry in entries
-    ]
+    rows = [(local_time_text(entry["time"]), entry["member"], entry["text"]) for entry in entries]
     return columns(rows) if rows else "No entries.\n"
 
 

@@ -87,8 +87,9 @@ def _list_text(found: Mapping[str, Any]) -> str:
             resource["holder"] or "-",
             resource["state"],
             since,
+            _voters(resource),
         )
-        rows.append(tuple(map(escape_line, (*row, _voters(resource)))))
+        rows.append(row)
         if resource["problem"]:
             notes.append(f"{resource['name']}: {resource['problem']}")
         if resource["returns_to"]:

@@ -7,7 +7,7 @@ import sys
 from serfd.base.text import escape_line
 from serfd.client.values import Instance
 from serfd.ctl.invocation import Misuse, complain, connect, render, wants_json
-from serfd.ctl.output import columns, json_text
+from serfd.ctl.output import aligned, json_text
 from serfd.ctl.terminal import table, wants_colour
 
 TYPE_CHECKING = False
@@ -62,4 +62,4 @@ def _text(found: Sequence[Mapping[str, Any]]) -> str:
         rows.append(tuple(map(escape_line, cells)))
     if sys.stdout.isatty():
         return table([_HEADINGS, *rows], coloured=wants_colour())
-    return columns(rows)
+    return aligned(rows)

@@ -231,7 +231,7 @@ def _owner_rows(found: Mapping[str, Any]) -> list[tuple[str, str]]:
         texts.append(
             resource["name"] + state + (f" on {resource['holder']}" if resource["holder"] else "")
         )
-    return [("Owners:", escape_line(", ".join(texts)))] if texts else []
+    return [("Owners:", ", ".join(texts))] if texts else []
 
 
 def _listed(
@@ -269,7 +269,7 @@ def _state(
     rows[place:place] = problems + service_rows(status)
     health = stats.get("tags", {}).get("health")
     if health:
-        rows.append(("Health tag:", escape_line(health)))
+        rows.append(("Health tag:", health))
     if "gossip_queue" in serf:  # Serf's agents do not report these
         rows.append(
             (
