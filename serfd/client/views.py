@@ -71,8 +71,7 @@ class View:
     def __init__(self, follower: Follower, driver: LoopDriver) -> None:
         self._follower = follower
         self._driver = driver
-        self._changes = 0
-        self._changes_seen = 0
+        self._has_changed = False
         self._failure: SerfError | None = None
         self._wake: Callable[[], None] | None = None
         self._stop: Callable[[], Awaitable[None]]
@@ -99,18 +98,18 @@ class View:
         It is for one task; another one needs its own view. Raises RpcError if the view or its
         client is closed, WrongToken if the agent's rpc_auth has changed.
         """
-        while self._changes == self._changes_seen:
+        while not self._has_changed:
             if self._failure is not None:
                 raise self._failure.with_traceback(None)
             woken, self._wake = self._driver.waiter()
             await woken
-        self._changes_seen = self._changes
+        self._has_changed = False
 
     async def _follow(self) -> None:
         failure: SerfError = RpcError("this view is closed", "Open another one.")
         try:
             while await self._follower.next_change():
-                self._changes += 1
+                self._has_changed = True
                 self._notify()
         except SerfError as error:
             failure = error
