@@ -20,8 +20,6 @@ class Circumstances(Struct):
     """Whether the resource comes from settings, and not from a plugin's code."""
     is_job: bool = False
     """Whether the resource is a job, which is handed over only between runs."""
-    is_drained: bool = False
-    """Whether this node is drained."""
     excluded: str = ""
     """Why membership does not make this node a candidate; empty if it does."""
     condition: str = WORKS

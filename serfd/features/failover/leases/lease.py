@@ -56,10 +56,9 @@ class Lease:
         self._session = Session(agent.name, key, number, terms, witnesses)
         self._state = self._session.state
         self._known = self._session.state.known
-        self._status = LeaseStatus(agent, name, key, self._session)
+        self._status = LeaseStatus(agent, name, self._session)
         self._driver = LeaseDriver(
             agent,
-            number,
             self._session,
             self._status,
             advanced=self._advanced,
@@ -340,7 +339,7 @@ class Lease:
         is_reserved = self.end_reservation is not None
         view = view._replace(departures=self._departures.times(), is_reserved=is_reserved)
         self._session.set_members(now, view)
-        self._status.listing.open(self._driver.number, self._apply_order)
+        self._status.listing.open(self._apply_order)
         is_voting = self._state.is_involved() and view.has_joined
         self.voting_since = min(self.voting_since, now) if is_voting else math.inf
         self._driver.is_enabled = True

@@ -37,8 +37,6 @@ class LeaseDriver:
     """
 
     agent: PluginAgent
-    number: int
-    """The session's random number, by which votes find it."""
     session: Session
     """Makes the decisions."""
     status: LeaseStatus
@@ -196,7 +194,7 @@ class LeaseDriver:
 
     def _send(self, ballots: list[tuple[list[str], Ballot]]) -> None:
         if ballots and self._unsubscribe is None:
-            self._unsubscribe = self.agent.follow_votes(self.number, self._voted)
+            self._unsubscribe = self.agent.follow_votes(self._state.session, self._voted)
         for voters, ballot in ballots:
             self.agent.ask_votes(voters, ballot)
 

@@ -4,14 +4,16 @@ import math
 import shlex
 from collections.abc import Collection, Mapping
 from hashlib import sha256
+from typing import Literal, TypeAlias
 
 from msgspec.structs import replace
 
 from serfd.base.problem_ids import due_to_any, resource_subject
-from serfd.base.problems import NodeProblem, ProblemSlot
+from serfd.base.problems import NodeProblem, ProblemSet
 from serfd.base.text import cut
 from serfd.events import health_in
 from serfd.features.failover.leases.circumstances import Circumstances
+from serfd.features.failover.protocol.session import Session
 from serfd.features.failover.protocol.state import LeaseState
 from serfd.features.failover.protocol.terms import Phase
 from serfd.plugin_host.api.plugin_agent import PluginAgent
@@ -44,6 +46,10 @@ _NAMES_SIZE_MAX = 80
 _DIGEST_SIZE = 2
 """Bytes for each setting."""
 
+_Trouble: TypeAlias = Literal[
+    "no holder", "differing settings", "silent witness", "no spare voter", "too many voters"
+]
+
 
 def subject_of(agent: PluginAgent, name: str) -> str:
     """Return the `subject` of the problems about one of a plugin's resources: `owner db`."""
@@ -60,24 +66,16 @@ class LeaseProblems:
     """Keeps the problems of one resource up to date, and logs each when it appears."""
 
     def __init__(
-        self,
-        agent: PluginAgent,
-        name: str,
-        state: LeaseState,
-        facts: Circumstances,
-        witnesses: Collection[str],
+        self, agent: PluginAgent, name: str, session: Session, facts: Circumstances
     ) -> None:
         self._agent = agent
         self._subject = subject_of(agent, name)
-        self._state = state
-        self._known = state.known
+        self._state = session.state
+        self._known = session.state.known
+        self._overrides = session.overrides
         self._facts = facts
-        self._no_holder_slot = ProblemSlot(agent.report_problem)
-        self._differing_settings_slot = ProblemSlot(agent.report_problem)
-        self._silent_witness_slot = ProblemSlot(agent.report_problem)
-        self._no_spare_voter_slot = ProblemSlot(agent.report_problem)
-        self._too_many_voters_slot = ProblemSlot(agent.report_problem)
-        self._witnesses = sorted(witnesses)
+        self._problems = ProblemSet(agent.report_problem)
+        self._witnesses = sorted(session.witnesses)
         self._serf_witnesses: set[str] = set()
         # Each is infinite while nothing is lacking.
         self._unheld_since = self._unwitnessed_since = self._no_spare_voter_since = math.inf
@@ -90,8 +88,8 @@ class LeaseProblems:
 
     def update(self, now: float) -> float:
         """Look at the state; return when to do so again even if nothing happens."""
-        self._set(self._differing_settings_slot, self._differing_settings())
-        self._set(self._too_many_voters_slot, self._too_many_voters())
+        self._set("differing settings", self._differing_settings())
+        self._set("too many voters", self._too_many_voters())
         due = min(self._update_outage(now), self._update_witness(now))
         return min(due, self._update_spare(now))
 
@@ -114,21 +112,19 @@ class LeaseProblems:
         )
         if is_waiting or not (is_unheld or self._is_held_by_stranger()):
             self._unheld_since = math.inf
-            self.outage = ""
-            self._set(self._no_holder_slot, None)
-            return math.inf
-        self._unheld_since = min(self._unheld_since, now)
+        else:
+            self._unheld_since = min(self._unheld_since, now)
         # A normal failover takes until the last holder's request has expired.
         due = max(self._unheld_since + self._known.terms.memory + GRACE, unheard_until)
         if now < due:
             self.outage = ""
-            self._set(self._no_holder_slot, None)
+            self._set("no holder", None)
             return due
         # From now on this is a warning, but not always an outage.
         is_restarting = bool(self._state.rivals) and self._known.terms.awaits_restart
         outage_at = self._unheld_since + RESTART_MAX if is_restarting else due
         is_outage = now >= outage_at and not self._known.view.is_taken_out
-        self._set(self._no_holder_slot, self._why_unheld(is_outage=is_outage))
+        self._set("no holder", self._why_unheld(is_outage=is_outage))
         return outage_at if now < outage_at else math.inf
 
     def _unheard_until(self, now: float) -> float:
@@ -154,7 +150,7 @@ class LeaseProblems:
         silent = [name for name in self._witnesses if name not in answering]
         if not (is_asking and silent):
             self._unwitnessed_since = math.inf
-            self._set(self._silent_witness_slot, None)
+            self._set("silent witness", None)
             return math.inf
         self._unwitnessed_since = min(self._unwitnessed_since, now)
         due = self._unwitnessed_since + known.terms.term + GRACE
@@ -173,7 +169,7 @@ class LeaseProblems:
         due_to = due_to_any(
             member.name for member in self._agent.missing_members() if member.name == silent[0]
         )
-        self._set(self._silent_witness_slot, NodeProblem("quorum", cause, remedy, due_to=due_to))
+        self._set("silent witness", NodeProblem("quorum", cause, remedy, due_to=due_to))
         return math.inf
 
     def _update_spare(self, now: float) -> float:
@@ -186,7 +182,7 @@ class LeaseProblems:
         answering = known.answering if is_judged and not self._facts.leader else None
         if answering is None or len(answering) != terms.quorum:
             self._no_spare_voter_since = math.inf
-            self._set(self._no_spare_voter_slot, None)
+            self._set("no spare voter", None)
             return math.inf
         self._no_spare_voter_since = min(self._no_spare_voter_since, now)
         due = self._no_spare_voter_since + terms.term + GRACE
@@ -202,9 +198,7 @@ class LeaseProblems:
             missing = [name for name in missing if name in known.view.voters]
         remedy = "bring another voter back, and until then stop or restart none of these"
         problem = NodeProblem("quorum", cause, remedy, due_to=due_to_any(missing))
-        self._set(
-            self._no_spare_voter_slot, problem if self._unwitnessed_since == math.inf else None
-        )
+        self._set("no spare voter", problem if self._unwitnessed_since == math.inf else None)
         return math.inf
 
     def _too_many_voters(self) -> NodeProblem | None:
@@ -235,10 +229,10 @@ class LeaseProblems:
         holder = self._state.holder if self._witnesses else ""
         return bool(holder) and holder not in self._known.view.voters
 
-    def _set(self, slot: ProblemSlot, problem: NodeProblem | None) -> None:
-        if problem is not None and slot.current is None:
+    def _set(self, key: _Trouble, problem: NodeProblem | None) -> None:
+        if problem is not None and key not in self._problems.current:
             self._agent.logger.warning("%s", problem.cause)
-        slot.set(problem and replace(problem, subject=self._subject))
+        self._problems.set(key, problem and replace(problem, subject=self._subject))
 
     def _why_unheld(self, *, is_outage: bool) -> NodeProblem:
         """Return the problem of a resource without a holder.
@@ -282,7 +276,7 @@ class LeaseProblems:
         elif self._facts.leader and not rivals:
             why = f"it follows {self._facts.leader}, and {view.order[0]} has not started it"
             remedy = f"check that {view.order[0]} has its table, and see serfctl status there"
-        elif not view.order and not self._facts.is_drained:
+        elif not view.order and not self._overrides.is_drained:
             why = "no living member has its tags"
             remedy = "check the members' tags, health and maintenance: serfctl members shows them"
             if down.issuperset(self._last_candidates):
@@ -293,7 +287,7 @@ class LeaseProblems:
                     "there, or end the maintenance"
                 )
         elif not rivals and (
-            unwilling := _unwilling(self._state, is_drained=self._facts.is_drained)
+            unwilling := _unwilling(self._state, is_drained=self._overrides.is_drained)
         ):
             why = f"no candidate takes it; drained or stopping: {', '.join(unwilling)}"
             remedy = "end the maintenance of one of them: serfctl maint -disable"

@@ -22,7 +22,6 @@ class LeaseReport:
 
     agent: InitVar[PluginAgent]
     _name: str
-    _key: bytes
     _session: Session
     _facts: Circumstances
 
@@ -32,7 +31,6 @@ class LeaseReport:
         self._state = self._session.state
         self._overrides = self._session.overrides
         self._known = self._session.state.known
-        self._session_number = 0
         self._unsubscribe: Callable[[], None] | None = None
         self._last_report: Report | None = None
         self._holder = ""
@@ -40,14 +38,13 @@ class LeaseReport:
         """None if this node did not see the holder begin."""
         self._has_known_holder = False
 
-    def open(self, number: int, ordered: Callable[[Order], None]) -> None:
+    def open(self, ordered: Callable[[Order], None]) -> None:
         """Pass the operator's orders to `ordered`, and tell it now whether this node is drained.
 
-        `number` identifies the lease's session to the daemon. Further calls have no effect.
+        Further calls have no effect.
         """
         if self._unsubscribe is None:
-            self._unsubscribe = self._resources.follow(number, ordered)
-            self._session_number = number
+            self._unsubscribe = self._resources.follow(self._state.session, ordered)
             ordered(Order(self._resources.is_drained))
 
     def close(self) -> None:
@@ -79,7 +76,7 @@ class LeaseReport:
         report = Report(
             self._plugin,
             self._name,
-            self._key,
+            self._state.key,
             state=self._own_state(error),
             holder=self._holder,
             since=self._held_since,
@@ -102,7 +99,7 @@ class LeaseReport:
         )
         if report != self._last_report and self._unsubscribe is not None:
             self._last_report = report
-            self._resources.report(self._session_number, report)
+            self._resources.report(self._state.session, report)
         return kept_at if now < kept_at else math.inf
 
     def _note_holder(self, now: float, holder: str) -> None:

@@ -13,12 +13,11 @@ from serfd.plugin_host.api.plugin_agent import PluginAgent
 class LeaseStatus:
     """Collects what the operator should know, and publishes it in `update`. It decides nothing."""
 
-    def __init__(self, agent: PluginAgent, name: str, key: bytes, session: Session) -> None:
-        self._session = session
+    def __init__(self, agent: PluginAgent, name: str, session: Session) -> None:
         self.facts = Circumstances()
-        self.problems = LeaseProblems(agent, name, session.state, self.facts, session.witnesses)
+        self.problems = LeaseProblems(agent, name, session, self.facts)
         """The lease's entries in `serfctl status`."""
-        self.listing = LeaseReport(agent, name, key, session, self.facts)
+        self.listing = LeaseReport(agent, name, session, self.facts)
         """The lease's entry in `serfctl owner`, through which moves and drains reach it."""
         self._errors: dict[object, tuple[str, float]] = {}
         """For each user of the lease, its error and the time from which that is an outage."""
@@ -45,7 +44,6 @@ class LeaseStatus:
 
     def update(self, now: float) -> None:
         """Publish the present state of the lease, and set `due`."""
-        self.facts.is_drained = self._session.overrides.is_drained
         due = self.problems.update(now)
         error = "; ".join(why for why, _ in self._errors.values() if why)
         outage_at = min((at for _, at in self._errors.values()), default=math.inf)

@@ -94,8 +94,8 @@ class LeaseState:
     """
 
     def __init__(self, name: str, key: bytes, session: int, terms: Terms) -> None:
-        self._key = key
-        self._session = session
+        self.key = key
+        self.session = session
         self.known = Knowledge(name, terms)
         """Its `terms` and `view` are inputs."""
         self.work = Work.NONE
@@ -465,8 +465,8 @@ class LeaseState:
         known.note_ballot()
         self.grants.note_ballot(known.now, known.number, known.terms.term)
         ballot = Ballot(
-            self._key,
-            self._session,
+            self.key,
+            self.session,
             known.number,
             duration,
             mark=watermark.mark,
