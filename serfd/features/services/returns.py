@@ -3,9 +3,9 @@
 The `Registry` calls `review` after it has updated the statuses of the checks.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import filterfalse
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import Struct
 
@@ -14,6 +14,9 @@ from serfd.features.services.maintenance import Maintenance
 from serfd.features.services.registrations import Registrations
 from serfd.features.services.running_checks import Checks
 from serfd.features.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Scope, Withdrawal
+
+if TYPE_CHECKING:
+    from serfd.features.services.checks.rounds import Rounds
 
 PROVIDERS_WAIT = 120.0
 """Seconds after serfd's start for which the node's return waits for a plugin's first instances.
@@ -66,22 +69,22 @@ class Returns(Struct, eq=False):
             excused &= self._deploys[scope].exited_before if scope in self._deploys else set()
         return [instance for instance in instances if instance not in excused] or instances
 
-    def ids_that_must_pass(self, instance: str) -> list[str]:
-        """Return the ids whose checks must pass for an instance, or `NODE`, to come back.
+    def checks_that_must_pass(self, instances: Iterable[str]) -> Iterator[tuple["Rounds", str]]:
+        """Yield each check that must pass for these instances, or `NODE`, with what runs it."""
+        for instance in instances:
+            for checked in self._ids_that_must_pass(instance):
+                yield from self._checks.of(checked)
 
-        The node needs its own checks and those of all instances that do not stay in maintenance,
-        and have not exited.
-        """
-        if instance != NODE:
-            return [instance]
-        exited = self._exited()
-        return [NODE, *(other for other in self._instances_in_service() if other not in exited)]
+    def recheck(self, instances: Iterable[str]) -> None:
+        """Run the checks that must pass for these instances now; earlier results do not count."""
+        for rounds, check in self.checks_that_must_pass(instances):
+            rounds.recheck(check)
 
     def why_not_ready(self, instance: str) -> str:
         """Return why an instance, or `NODE`, cannot come back yet; empty if it can."""
         if instance == NODE and self.expected_providers:
             return f"plugin {min(self.expected_providers)} has not provided its instances yet"
-        return next(filter(None, map(self._checks.fault, self.ids_that_must_pass(instance))), "")
+        return next(filter(None, map(self._checks.fault, self._ids_that_must_pass(instance))), "")
 
     def may_wait_as_standby(self, withdrawal: Withdrawal) -> bool:
         """Whether the node is back from a reboot, and its instances may only lack a resource."""
@@ -102,6 +105,17 @@ class Returns(Struct, eq=False):
             elif instances and not any(map(self.why_not_ready, instances)):
                 self._maintenance.end(withdrawal)
                 self._store()
+
+    def _ids_that_must_pass(self, instance: str) -> list[str]:
+        """Return the ids whose checks must pass for an instance, or `NODE`, to come back.
+
+        The node needs its own checks and those of all instances that do not stay in maintenance,
+        and have not exited.
+        """
+        if instance != NODE:
+            return [instance]
+        exited = self._exited()
+        return [NODE, *(other for other in self._instances_in_service() if other not in exited)]
 
     def _exited(self) -> set[str]:
         return set(self._registrations.provisions.ended())

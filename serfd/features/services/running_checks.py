@@ -175,17 +175,6 @@ class Checks:
             raise CommandError(f"the check {name!r} has no ttl, so serfd runs it itself")
         self._rounds.report(name, _STATUSES[status], note)
 
-    def recheck(self, instances: Iterable[str]) -> None:
-        """Run the checks of these instances now; their earlier results no longer count."""
-        for rounds, check in self._checks_of(instances):
-            rounds.recheck(check)
-
-    def hurry(self, instances: Iterable[str]) -> None:
-        """Run those checks of these instances now that do not pass."""
-        for rounds, check in self._checks_of(instances):
-            if rounds.fault(check):
-                rounds.hurry(check)
-
     def reread_authorities(self) -> None:
         """Let all checks read their `ca_file` again."""
         for rounds in self._all_rounds():
@@ -256,9 +245,13 @@ class Checks:
         checks = self._instances.checks.get(instance, ())
         return any(self.statuses.get(check) is Health.CRITICAL for check in checks)
 
-    def is_rechecking(self, instances: Iterable[str]) -> bool:
-        """Whether a check of these instances has had no result since `recheck`."""
-        return any(check in rounds.unproven for rounds, check in self._checks_of(instances))
+    def of(self, instance: str) -> Iterator[tuple["Rounds", str]]:
+        """Yield each check of an instance: what runs it, and its name there."""
+        for check in self.registrations.instances.checks.get(instance, ()):
+            assert self._rounds is not None
+            yield self._rounds, check
+        for rounds in self._rounds_of_plugins() if instance == NODE else ():
+            yield from ((rounds, check) for check in rounds.verdicts)
 
     def fault(self, instance: str) -> str:
         """Return why the checks of an instance do not pass; empty if they do."""
@@ -267,7 +260,7 @@ class Checks:
         for plugin, checks in self._by_plugin.items() if instance == NODE else ():
             if checks.is_awaited:
                 return f"plugin {plugin} has not started its checks"
-        for rounds, check in self._checks_of([instance]):
+        for rounds, check in self.of(instance):
             if fault := rounds.fault(check):
                 return fault
             # The check may still have its initial status.
@@ -351,14 +344,6 @@ class Checks:
             has_joined_passing=defined.instance in self._instances.as_if_passing
             and all(map(self._check_passes, others)),
         )
-
-    def _checks_of(self, instances: Iterable[str]) -> Iterator[tuple["Rounds", str]]:
-        for instance in instances:
-            for check in self.registrations.instances.checks.get(instance, ()):
-                assert self._rounds is not None
-                yield self._rounds, check
-            for rounds in self._rounds_of_plugins() if instance == NODE else ():
-                yield from ((rounds, check) for check in rounds.verdicts)
 
     def _status(self, check: str) -> Health:
         """Return a check's status; before any result, the inherited or the configured one."""

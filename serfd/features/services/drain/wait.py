@@ -305,7 +305,7 @@ class DrainWait:
         The checks are run afresh at the start and at the end of that time.
         """
         target = self._target
-        self._recheck()
+        self._registry.returns.recheck(target.ids_that_must_pass())
         while True:
             await self._await_checks(target.why_checks_fail)
             until = self._now + seconds
@@ -313,15 +313,21 @@ class DrainWait:
                 why = f"its checks must pass for {seconds:g} s"
                 await self._pause("checks", {self._node.name: why}, until=until)
             if seconds and not target.why_checks_fail():
-                self._recheck()
-                while any(map(self._registry.is_rechecking, target.ids_that_must_pass())):
+                self._registry.returns.recheck(target.ids_that_must_pass())
+                while self._is_rechecking():
                     await self._pause("checks", {self._node.name: target.why_checks_fail()})
             if not target.why_checks_fail():
                 return
 
-    def _recheck(self) -> None:
-        for instance in self._target.ids_that_must_pass():
-            self._registry.recheck(instance)
+    def _is_rechecking(self) -> bool:
+        checks = self._registry.returns.checks_that_must_pass(self._target.ids_that_must_pass())
+        return any(check in rounds.unproven for rounds, check in checks)
+
+    def _hurry_failing_checks(self) -> None:
+        instances = self._target.ids_that_must_pass()
+        for rounds, check in self._registry.returns.checks_that_must_pass(instances):
+            if rounds.fault(check):
+                rounds.hurry(check)
 
     async def _await_checks(self, why_waiting: Callable[[], str]) -> None:
         """Wait until no reason is left, and have failing checks run early meanwhile."""
@@ -329,8 +335,7 @@ class DrainWait:
         while why := why_waiting():
             if self._now >= due:
                 due = self._now + RECHECK_INTERVAL
-                for instance in self._target.ids_that_must_pass():
-                    self._registry.hurry_checks(instance)
+                self._hurry_failing_checks()
             await self._pause("checks", {self._node.name: why})
 
     # The readers.
