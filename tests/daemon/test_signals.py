@@ -1,5 +1,6 @@
 """Signals: how they reach the reactor, and when the process ends although the reactor is stuck."""
 
+import faulthandler
 import os
 import signal
 from collections.abc import Callable, Iterator
@@ -37,14 +38,14 @@ class Daemon:
             self.reactor,
             self.received.append,
             is_ending=lambda: self.is_ending,
-            deadline=self,  # type: ignore[arg-type]
         )
         self.signals.handle()
 
     def send(self, number: int) -> None:
         os.kill(os.getpid(), number)
 
-    def set(self, seconds: float) -> None:
+    def set(self, seconds: float, *, exit: bool) -> None:
+        assert exit
         self.ends_in = seconds
 
     def cancel(self) -> None:
@@ -52,10 +53,14 @@ class Daemon:
 
 
 @pytest.fixture
-def daemon() -> Iterator[Daemon]:
+def daemon(monkeypatch: pytest.MonkeyPatch) -> Iterator[Daemon]:
     numbers = (SIGINT, SIGTERM, STOPPED_BY_MANAGER, SIGHUP, SIGUSR1)
     before = {number: signal.getsignal(number) for number in numbers}
-    yield Daemon()
+    daemon = Daemon()
+    with monkeypatch.context() as patch:
+        patch.setattr(faulthandler, "dump_traceback_later", daemon.set)
+        patch.setattr(faulthandler, "cancel_dump_traceback_later", daemon.cancel)
+        yield daemon
     for number, handler in before.items():
         signal.signal(number, handler)
 
