@@ -19,7 +19,7 @@ from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.events import Member, Trust
 from serfd.features.toolkit.file_on_disk import FileOnDisk
 from serfd.features.toolkit.file_settings import FileSettings, selection_of
-from serfd.features.toolkit.file_verdict import FileFacts, FileVerdict, judge
+from serfd.features.toolkit.file_verdict import FileVerdict, judge
 from serfd.features.toolkit.kept_list import KeptList, with_critical_as
 from serfd.features.toolkit.remembered import Remembered
 from serfd.features.toolkit.run_progress import service_names
@@ -91,23 +91,22 @@ class FileMembers:
         `has_content` says whether the file exists and is not empty. `template` is the path of its
         template, or empty.
         """
-        facts = FileFacts(
+        verdict = judge(
             selected.trust,
             has_members=bool(selected.members),
             is_complete=selected.is_complete,
             has_content=has_content,
             allow_empty=self.settings().allow_empty,
         )
-        verdict = judge(facts)
         # A file that this process has never rendered may be a placeholder made of lines of the
         # template. That has no list which could be outdated, and so is no problem.
         if verdict.is_problem and template and not self.disk.was_rendered:
             is_placeholder = await self.disk.has_only_lines_of(template)
             verdict = verdict._replace(is_problem=not is_placeholder)
-        self._report(verdict, facts.trust)
+        self._report(verdict, selected.trust)
         self._keeps_old_list = verdict.is_refused and has_content
         if verdict.is_refused:
-            members = await self._stand_ins(facts)
+            members = await self._stand_ins(selected.trust, has_content=has_content)
         else:
             # This only stops the watch for a replacement; `replacement` opens it again if need be.
             self._kept_list.close()
@@ -158,13 +157,7 @@ class FileMembers:
         has_failed = "failed" in settings.statuses
         self._remembered = Remembered(agent, self.runs.follow) if has_failed else None
         """The failed members that the member list lacks since a restart, if the file lists such."""
-        self._kept_list = KeptList(
-            agent,
-            self._replacement_changed,
-            tags=settings.tags,
-            exclude=settings.exclude,
-            service=settings.service,
-        )
+        self._kept_list = KeptList(agent, settings, self._replacement_changed)
 
     def _selects_remembered(self, member: Member) -> bool:
         names = service_names(self.settings().service)
@@ -184,10 +177,10 @@ class FileMembers:
         if self.runs.is_following and self._kept_list.replacement() is not None:
             self.changed()
 
-    async def _stand_ins(self, facts: FileFacts) -> Sequence[Member] | None:
+    async def _stand_ins(self, trust: Trust, *, has_content: bool) -> Sequence[Member] | None:
         """Return the members to write in place of a refused selection; None to leave the file."""
-        if facts.has_content:
-            replacement = self._replacement(facts.trust)
+        if has_content:
+            replacement = self._replacement(trust)
             if replacement is not None:
                 return replacement
         if self._kept_list.members is not None and await self.disk.is_damaged():

@@ -10,19 +10,6 @@ from serfd.agent.view.may_act import is_usual_distrust, may_write_list
 from serfd.events import Trust
 
 
-class FileFacts(NamedTuple):
-    """What is known at the start of an attempt to write a generated file."""
-
-    trust: Trust
-    has_members: bool
-    """Whether any member is selected."""
-    is_complete: bool
-    """Whether the members come from a trusted list: the current one, or the last."""
-    has_content: bool
-    """Whether the file exists and is not empty."""
-    allow_empty: bool
-
-
 class FileVerdict(NamedTuple):
     """What to do with a generated file."""
 
@@ -35,16 +22,26 @@ class FileVerdict(NamedTuple):
     """Whether a person should hear of the objection, because it is no part of a start or leave."""
 
 
-def judge(facts: FileFacts) -> FileVerdict:
-    """Return whether the selected members may be written."""
-    is_untrusted = not may_write_list(facts.trust, allow_empty=facts.allow_empty)
-    is_empty = not (facts.has_members or facts.allow_empty)
-    would_lose = facts.has_content and not facts.is_complete
+def judge(
+    trust: Trust, *, has_members: bool, is_complete: bool, has_content: bool, allow_empty: bool
+) -> FileVerdict:
+    """Return whether the selected members may be written.
+
+    Args:
+        trust: how far this node trusts its member list.
+        has_members: whether any member is selected.
+        is_complete: whether the members come from a trusted list: the current one, or the last.
+        has_content: whether the file exists and is not empty.
+        allow_empty: the file's setting.
+    """
+    is_untrusted = not may_write_list(trust, allow_empty=allow_empty)
+    is_empty = not (has_members or allow_empty)
+    would_lose = has_content and not is_complete
     objection = "no member is selected" if is_empty else ""
     if is_untrusted:
-        objection = facts.trust.reason
+        objection = trust.reason
     return FileVerdict(
         objection,
         is_refused=is_empty or (is_untrusted and would_lose),
-        is_problem=bool(objection) and facts.has_content and not is_usual_distrust(facts.trust),
+        is_problem=bool(objection) and has_content and not is_usual_distrust(trust),
     )

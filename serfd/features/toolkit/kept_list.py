@@ -1,6 +1,6 @@
 """`KeptList`: the members that a generated file keeps while none is selected."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Literal
 
 from msgspec.structs import replace
@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.agent.view.watches import Watch
 from serfd.events import Instance, Member, Status, health_in, is_alive
+from serfd.features.toolkit.file_settings import FileSettings
 from serfd.features.toolkit.run_progress import service_names
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
@@ -20,19 +21,14 @@ class KeptList:
     """
 
     def __init__(
-        self,
-        agent: PluginAgent,
-        changed: Callable[[], None],
-        *,
-        tags: Mapping[str, str],
-        exclude: Sequence[str],
-        service: str | Sequence[str],
+        self, agent: PluginAgent, settings: FileSettings, changed: Callable[[], None]
     ) -> None:
-        """`tags`, `exclude` and `service` are the settings of the file."""
         self._agent = agent
         # Select as the file does, but keep the members that it excludes only for bad health.
-        self._selection = Selection(tags=tags, exclude=set(exclude).difference(NOT_WELL))
-        self._services = service_names(service)
+        self._selection = Selection(
+            tags=settings.tags, exclude=set(settings.exclude).difference(NOT_WELL)
+        )
+        self._services = service_names(settings.service)
         self._changed = changed
         self._candidates: Watch | None = None
         """The members that the file would select if they were well. Open only while it is used."""

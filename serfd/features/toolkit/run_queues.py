@@ -12,6 +12,8 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred
 
+from serfd.features.waiters import Waiters
+
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class QueuedRun:
@@ -69,7 +71,7 @@ class RunQueues(Generic[R]):
         self._running: dict[R, Deferred[None]] = {}
         self._arrivals = itertools.count()
         self._is_starting = False
-        self._all_started: Deferred[None] | None = None
+        self._all_started = Waiters[None]()
 
     @property
     def running(self) -> int:
@@ -94,8 +96,7 @@ class RunQueues(Generic[R]):
 
     def all_started(self) -> "Deferred[None]":
         """Return a Deferred that fires when no run waits any more."""
-        done: Deferred[None] = Deferred()
-        self._all_started = done
+        done = self._all_started.wait()
         self._start_ready()
         return done
 
@@ -116,9 +117,8 @@ class RunQueues(Generic[R]):
                 break
             self._start(*found)
         self._is_starting = False
-        if self._all_started is not None and not self.waiting:
-            done, self._all_started = self._all_started, None
-            done.callback(None)
+        if not self.waiting:
+            self._all_started.fire(None)
 
     def _oldest_ready(self) -> tuple[int, R] | None:
         most = self.limits.running_per_queue

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.events import Trust
-from serfd.features.toolkit.file_verdict import FileFacts, judge
+from serfd.features.toolkit.file_verdict import judge
 
 FLAGS = "has_members", "is_complete", "has_content", "allow_empty"
 EMPTY = "no member is selected"
@@ -32,6 +32,6 @@ EMPTY = "no member is selected"
 def test_a_file_keeps_its_list_rather_than_take_a_worse_one(
     trust, flags, objection, is_refused, is_problem
 ):
-    verdict = judge(FileFacts(Trust(trust), *(each in flags.split() for each in FLAGS)))
+    verdict = judge(Trust(trust), **{each: each in flags.split() for each in FLAGS})
     assert verdict.objection.startswith(objection)
     assert (bool(verdict.objection), *verdict[1:]) == (bool(objection), is_refused, is_problem)
