@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from serfd.agent.asking import NoAnswer
 from serfd.agent.outages.outage import UNMET
@@ -147,21 +147,13 @@ def _problems(reports: Mapping[str, MemberReport]) -> list[ClusterProblem]:
             is_own = problem.nodes == (printable(name),)
             nodes = () if is_own else tuple(map(printable, problem.nodes))
             members[with_printable_text(problem, nodes)][name] = None
-    return [
-        ClusterProblem(
-            shared.kind,
-            shared.cause,
-            shared.remedy,
-            shared.severity,
-            list(members[shared]),
-            list(shared.nodes),
-            shared.subject,
-            shared.is_outage,
-            shared.may_pass,
-            shared.due_to,
-        )
-        for shared in sorted(members, key=lambda found: (urgency(found), -len(members[found])))
-    ]
+    ranked = sorted(members, key=lambda found: (urgency(found), -len(members[found])))
+    return [_cluster_problem(shared, list(members[shared])) for shared in ranked]
+
+
+def _cluster_problem(shared: NodeProblem, members: list[str]) -> ClusterProblem:
+    fields = structs.asdict(shared) | {"nodes": list(shared.nodes)}
+    return ClusterProblem(members=members, **fields)
 
 
 def _maintenance(withdrawn: Mapping[str, Sequence[Withdrawn]]) -> list[ClusterMaintenance]:
@@ -173,7 +165,7 @@ def _maintenance(withdrawn: Mapping[str, Sequence[Withdrawn]]) -> list[ClusterMa
             )
             members[Withdrawn(name, author, by, reason, withdrawal.is_ending)].append(member)
     return [
-        ClusterMaintenance(entry.name, entry.author, entry.by, entry.reason, entry.is_ending, names)
+        ClusterMaintenance(members=names, **structs.asdict(entry))
         for entry, names in members.items()
     ]
 
