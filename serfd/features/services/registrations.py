@@ -47,8 +47,7 @@ class Registrations:
         """The instances of `defined`, in the form in which they are announced."""
         self._last_checked_for_room = self.instances
         """Kept because these instances are usually taken next."""
-        # This one has no file; `resume` replaces it.
-        self._last_provisions = LastProvisions(self._node, None, self.provisions, self._refresh)
+        self.resume(None)  # so nothing is stored until the daemon names a folder
 
     def resume(self, state_dir: Path | None) -> None:
         """Read what plugins had provided before a restart of serfd. Call `declare` next."""

@@ -8,8 +8,9 @@ import pytest
 from serfd.config.durations import Seconds
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.features.services.definitions import Definitions
-from serfd.features.services.services_file import StoredMaintenance, as_json, from_json
+from serfd.features.services.services_file import Converted, StoredMaintenance, as_json, from_json
 from serfd.features.services.withdrawals import Withdrawal
+from serfd.protocol.formats import Unknowns
 
 TEXT = "10\xa0GB 👩\u200d💻 \U000efffd"
 
@@ -24,9 +25,9 @@ def test_spaces_and_joiners_are_stored_as_printable_text():
     )
     maintenance = StoredMaintenance(withdrawals, {TEXT: TEXT}, is_drained=True)
     registered = Definitions().with_instance(TEXT, settings), maintenance, {TEXT: "containers"}
-    stored = msgspec.json.encode(as_json(*registered)).decode()
+    stored = msgspec.json.encode(as_json(*registered, Converted())).decode()
     assert stored.isprintable()
-    assert from_json(json.loads(stored)) == registered
+    assert from_json(json.loads(stored), Unknowns(), Converted()) == registered
 
 
 def test_a_name_must_fit_with_its_escapes():
@@ -47,7 +48,9 @@ def test_a_check_is_stored_once_with_all_its_keys(check):
     instances = {"a": ServiceSettings(name="a", warning_weight=0)}
     checks = [("c", "a", ServiceCheck(**check))]
     registered = Definitions(instances).with_checks(checks, are_stored=True)
-    stored = json.loads(msgspec.json.encode(as_json(registered, StoredMaintenance())))
+    stored = json.loads(
+        msgspec.json.encode(as_json(registered, StoredMaintenance(), {}, Converted()))
+    )
     assert stored["instances"]["a"].keys() == {"name", "meta"}
     assert stored["checks"]["c"] == {"instance": "a", "check": check}
-    assert from_json(stored)[0] == registered
+    assert from_json(stored, Unknowns(), Converted())[0] == registered

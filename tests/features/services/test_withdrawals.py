@@ -5,9 +5,10 @@ import json
 import pytest
 
 from serfd.features.services.definitions import Definitions
-from serfd.features.services.services_file import as_json, from_json
+from serfd.features.services.services_file import Converted, as_json, from_json
 from serfd.features.services.withdrawals import WITHDRAWALS_MAX, WithdrawalSet
 from serfd.hooks import CommandError, ProvidedInstance, Withdrawal
+from serfd.protocol.formats import Unknowns
 from tests.plugins.agents import Idle
 
 RUN = "0123456789abcdef"
@@ -158,7 +159,7 @@ def test_the_reasons_of_another_release_become_withdrawals(later):
         "instances": {}, "checks": {}, "maintenance": {"a": "why", "b": running, "c": FAILED},
         "until_restart": {"": "reboot"}, "is_drained": True,
     }  # fmt: skip
-    _, maintenance, _ = from_json({**stored, **later})
+    _, maintenance, _ = from_json({**stored, **later}, Unknowns(), Converted())
     assert [
         (it.instance, it.author, it.run, it.job, it.step) for it in maintenance.withdrawals
     ] == [
@@ -167,7 +168,7 @@ def test_the_reasons_of_another_release_become_withdrawals(later):
         ("c", "deploy", RUN, "deploy", "failed"),
         ("", "shutdown", "", "", ""),
     ]
-    assert stored.items() <= as_json(Definitions(), maintenance).items()
+    assert stored.items() <= as_json(Definitions(), maintenance, {}, Converted()).items()
 
 
 def test_an_operators_reason_that_reads_like_a_deploys_stays_an_operators(host):

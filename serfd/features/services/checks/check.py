@@ -106,17 +106,15 @@ class Check:
     def _conclude(self, outcome: Finding | Failure, bodiless_responses: list[Response]) -> Finding:
         """Turn a run's result, expected error or timeout into a finding; bugs propagate."""
         if not isinstance(outcome, Failure):
-            return outcome._replace(note=one_line(outcome.note))
-        if not outcome.check(TimeoutError):
+            finding = outcome
+        elif not outcome.check(TimeoutError):
             _ = outcome.trap(OSError, ValueError, ConnectError, CannotListenError)
-            health = Health.CRITICAL
-            note = str(outcome.value)
+            finding = Finding(Health.CRITICAL, str(outcome.value))
         elif bodiless_responses:
-            health, note = self._judge(bodiless_responses[0])
+            finding = self._judge(bodiless_responses[0])
         else:
-            health = Health.CRITICAL
-            note = f"no answer within {self._timeout:g} s"
-        return Finding(health, one_line(note))
+            finding = Finding(Health.CRITICAL, f"no answer within {self._timeout:g} s")
+        return finding._replace(note=one_line(finding.note))
 
     async def _run(self, bodiless_responses: list[Response]) -> Finding:
         """Run the check without a time limit.
@@ -261,10 +259,8 @@ def judge_command(result: ProcessResult) -> Finding:
     if result.status == Health.WARNING and not result.stdout.strip():
         hint = "exit status 1 (a warning needs a line on stdout)"
         return Finding(Health.CRITICAL, f"{hint}: {note}" if note else hint)
-    if result.status in (Health.PASSING, Health.WARNING):
+    if result.status in (Health.PASSING, Health.WARNING, Health.CRITICAL):
         return Finding(Health(result.status), note)
-    if result.status == Health.CRITICAL:
-        return Finding(Health.CRITICAL, note)
     return Finding(Health.CRITICAL, f"{result.status_text}: {note}" if note else result.status_text)
 
 

@@ -11,14 +11,14 @@ from typing import Protocol
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from serfd.agent.surveys import Asker
+from serfd.agent.surveys import Asker, LongTopic
 from serfd.base.bounded import BoundedMap
 from serfd.base.errors import CommandError
 from serfd.base.problems import printable
 from serfd.features.services.drain.drain_state import ERROR_CODES, DrainState, ShowProgress
 from serfd.features.services.drain.drains import Drains
 from serfd.features.services.drain.held_resources import HeldResources
-from serfd.features.services.drain.order_messages import Ask, MaintenanceOrder, Reply
+from serfd.features.services.drain.order_messages import TOPIC, Ask, MaintenanceOrder, Reply
 from serfd.features.services.registry import Registry
 
 TICKET_TIME = 10.0
@@ -58,8 +58,9 @@ class Orders:
         self._ticket_expiries: BoundedMap[tuple[str, int], float] = BoundedMap(TICKETS_MAX)
         """By member and ticket."""
         self._begun: BoundedMap[tuple[str, int], _Begun] = BoundedMap(ORDERS_MAX)
+        self.topic = LongTopic(agent, TOPIC, Ask, Reply, self._reply)
 
-    def reply(self, member: str, ask: Ask) -> Reply:
+    def _reply(self, member: str, ask: Ask) -> Reply:
         """Answer a member that asks for a ticket, or that presents one.
 
         A new ticket begins its order. A used one gets that order's state, and ends the order's wait

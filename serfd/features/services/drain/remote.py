@@ -8,7 +8,7 @@ from twisted.internet.task import deferLater
 
 from serfd.agent import asking
 from serfd.agent.asking import NoAnswer
-from serfd.agent.surveys import Asker, LongTopic
+from serfd.agent.surveys import Asker
 from serfd.base.errors import CommandError, DrainIncomplete
 from serfd.events import Member
 from serfd.features.member_names import check_alive
@@ -25,8 +25,6 @@ ORDER_SIZE_MAX = 1024
 
 
 class _Agent(Asker, Protocol):
-    maintenance_topic: LongTopic[Ask, Reply]
-
     orders: Orders
 
     def member(self, name: str) -> Member | None: ...
@@ -55,7 +53,7 @@ async def _give(
     agent: _Agent, member: str, order: MaintenanceOrder, progress: ShowProgress | None
 ) -> DrainState:
     check_alive(member, agent.member(member), (known.name for known in agent.members()))
-    reply = await agent.maintenance_topic.ask(member, Ask(), insist=True)
+    reply = await agent.orders.topic.ask(member, Ask(), insist=True)
     if reply is NoAnswer.SILENT:
         raise CommandError(f"{member} does not answer, and nothing has changed: run serfctl doctor")
     if isinstance(reply, NoAnswer):
@@ -65,7 +63,7 @@ async def _give(
         return await _follow(agent, member, Ask(ticket=reply.ticket, order=order), progress)
     except CancelledError:
         # The ticket without the order tells the member to end its wait.
-        _ = Deferred.fromCoroutine(agent.maintenance_topic.ask(member, Ask(ticket=reply.ticket)))
+        _ = Deferred.fromCoroutine(agent.orders.topic.ask(member, Ask(ticket=reply.ticket)))
         raise
 
 
@@ -76,7 +74,7 @@ async def _follow(
     shown = None
     silent_rounds = 0
     while silent_rounds < SILENT_ROUNDS_MAX:
-        reply = await agent.maintenance_topic.ask(member, ask)
+        reply = await agent.orders.topic.ask(member, ask)
         silent_rounds = silent_rounds + 1 if isinstance(reply, NoAnswer) else 0
         if isinstance(reply, Reply):
             _raise_error(member, reply)

@@ -26,7 +26,7 @@ def change(site, member, instance="web", *, on="n3", **options):
 def ask(site, question, *, on="n3", member="n2"):
     """Send one message of the protocol, as a repetition of a packet would."""
     agent = site.agent(on)
-    topic = agent._agent.maintenance_topic
+    topic = agent._agent.orders.topic
     return Wait(site.cluster, lambda progress: agent.as_task(topic.ask(member, question))).result()
 
 
