@@ -120,10 +120,7 @@ class Rumours:
         # A member with an entry or a tombstone may need a dispute, and is always gossiped.
         if peer is not None or rumour.node in self.table.tombstones:
             return self._alive(rumour, source)
-        if is_news:
-            return self._alive(rumour, source, is_gossiped=is_gossiped)
-        self._alive_known_to_all(rumour, source)
-        return None
+        return self._alive(rumour, source, is_news=is_news, is_gossiped=is_news and is_gossiped)
 
     def admit(
         self,
@@ -290,6 +287,7 @@ class Rumours:
         *,
         moves: bool = False,
         is_first_hand: bool = False,
+        is_news: bool = True,
         is_gossiped: bool = True,
     ) -> Dispute | None:
         """Believe a rumour if it is right; `moves`: the name has moved to its address.
@@ -308,8 +306,9 @@ class Rumours:
                     self.spread(rumour)
                 self.context.metrics.count("memberlist.msg.alive")
                 if decision.joined:
-                    self.conflicts.forget(peer.name)
-                    self.delegate.members_joined((peer,))
+                    if is_news:
+                        self.conflicts.forget(peer.name)
+                    self.delegate.members_joined((peer,), is_news=is_news)
                 elif decision.before is not None:
                     # The tags or the address have changed, as tags often do. The call is made for
                     # its side effect: the queue notes that `source` needs no copy.
@@ -375,19 +374,7 @@ class Rumours:
         else:
             self.suspect(Suspect(notice.incarnation, peer.name, local.name), local.address)
 
-    def _alive_known_to_all(self, rumour: Alive, source: Address) -> None:
-        """Enter a member that only this node did not know, without gossiping about it."""
-        decision = self._decide(rumour)
-        if isinstance(decision, Revived):
-            decision.peer.told_by = source
-            self.context.metrics.count("memberlist.msg.alive")
-            self.delegate.members_joined((decision.peer,), is_news=False)
-        elif isinstance(decision, RumourRefused | Crowded):
-            self._refused(rumour.node, decision.why, source)
-
-    def _decide(
-        self, rumour: Alive, *, moves: bool = False, is_first_hand: bool = False
-    ) -> AliveDecision:
+    def _decide(self, rumour: Alive, *, moves: bool, is_first_hand: bool) -> AliveDecision:
         """Let the table decide; if it is full, a member that never answered may give way."""
         now = self.context.now
         rng = self.context.rng
