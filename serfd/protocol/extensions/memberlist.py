@@ -88,42 +88,35 @@ class FullMemberlist(Memberlist):
         self.watcher.member_suspected(rumour.node)
 
     def _pinged(self, ping: Ping, source: Address, packet_size: int) -> None:
-        if ping.ballot:
-            self._ballot(ping, source)
-        elif ping.watch:
-            self._watch(ping, source)
-        elif ping.question:
-            self._question(ping, source)
-        elif ping.exam:
-            self.examiner.echo(ping, source, packet_size)
-        else:
-            super()._pinged(ping, source, packet_size)
-
-    def _question(self, ping: Ping, source: Address) -> None:
         try:
-            self.questions.received(ping, source)
-        except WireError as error:
+            if ping.ballot:
+                self._ballot(ping, source)
+            elif ping.watch:
+                self._watch(ping, source)
+            elif ping.question:
+                self.questions.received(ping, source)
+            elif ping.exam:
+                self.examiner.echo(ping, source, packet_size)
+            else:
+                super()._pinged(ping, source, packet_size)
+        except WireError as error:  # The extra field is invalid.
             self.symptoms.drop("message", source, error)
 
     def _ballot(self, ping: Ping, source: Address) -> None:
         try:
             self.votes.answer(ping, source)
-        except WireError as error:
-            self.symptoms.drop("message", source, error)
-        # A ballot, like a plain ping, shows that its sender takes this node for a member.
-        if ping.node == self.local.name:
-            self.contact.pinged_by(ping.source_node, source)
+        finally:
+            # Even an invalid ballot, like a plain ping, shows that its sender takes this node for
+            # a member.
+            if ping.node == self.local.name:
+                self.contact.pinged_by(ping.source_node, source)
 
     def _watch(self, ping: Ping, source: Address) -> None:
         """Pass a message of `fail_after` to `watcher`, or an offer to watch to `heartbeats`."""
         peer = self.table.get(ping.source_node)
         if peer is None or peer is self.local or ping.node != self.local.name:
             return
-        try:
-            message = watch_messages.decode(ping.watch)
-        except WireError as error:
-            self.symptoms.drop("message", source, error)
-            return
+        message = watch_messages.decode(ping.watch)
         # One packet gets at most one answer, and this call uses that up.
         if not self.prober.may_answer(source):
             return

@@ -90,25 +90,15 @@ class Exchanges:
 
     def opened(self, peer: Address, refusal: str | None) -> StreamId:
         """A peer connected; `refusal`: why it is not let in."""
-        now = self.context.now
         stream = self._next_stream()
-        if refusal is not None:
-            self._refuse(stream, peer, f"its sender {refusal}")
-            return stream
-        giving_way = self._places.giving_way(peer.host, now)
-        if giving_way is not None:
-            exchange = self._streams[giving_way]
-            self._close(exchange)
-            self.symptoms.drop(
-                "stream", exchange.peer, "it gives its place to another host or stream"
-            )
-        refusal = self._places.take(stream, peer.host, now)
-        if refusal is not None:
-            self._refuse(stream, peer, refusal)
+        why_not = self._take_place(stream, peer) if refusal is None else f"its sender {refusal}"
+        if why_not is not None:
+            self.symptoms.drop("stream", peer, why_not)
+            self.context.effects.append(Close(stream))
             return stream
         self.context.metrics.count("memberlist.tcp.accept")
         reader = StreamReader(self.envelope, accepting=True)
-        self._streams[stream] = Exchange(stream, peer, reader, Inbound(), now)
+        self._streams[stream] = Exchange(stream, peer, reader, Inbound(), self.context.now)
         self.context.call_later(self.config.tcp_timeout, self._timed_out, stream)
         return stream
 
@@ -245,8 +235,7 @@ class Exchanges:
             self._ended_early(exchange)
 
     def _unreadable(self, exchange: Exchange, error: WireError) -> None:
-        self._close(exchange)
-        self.symptoms.drop("stream", exchange.peer, error)
+        self._drop(exchange, error)
         if isinstance(error, EnvelopeError) and KEY_UNKNOWN in str(error):
             self.delegate.stream_undecryptable(exchange.peer)
         self._failed(exchange, str(error))
@@ -260,8 +249,7 @@ class Exchanges:
         # The stream that gives way may be this one, which ends the loop too.
         while exchange.stream in self._streams and (why := self.held_bytes.refusal(host, size)):
             closed = self.held_bytes.giving_way(exchange, self._streams.values())
-            self._close(closed)
-            self.symptoms.drop("stream", closed.peer, why)
+            self._drop(closed, why)
             self._failed(closed, "too much is being read already")
         return exchange.stream in self._streams
 
@@ -395,9 +383,17 @@ class Exchanges:
         if isinstance(exchange.purpose, Fetch):
             exchange.purpose.over(exchange.purpose)
 
-    def _refuse(self, stream: StreamId, peer: Address, why: str) -> None:
-        self.symptoms.drop("stream", peer, why)
-        self.context.effects.append(Close(stream))
+    def _take_place(self, stream: StreamId, peer: Address) -> str | None:
+        """Give an accepted stream a place, if need be another's. Return why it gets none."""
+        giving_way = self._places.giving_way(peer.host, self.context.now)
+        if giving_way is not None:
+            self._drop(self._streams[giving_way], "it gives its place to another host or stream")
+        return self._places.take(stream, peer.host, self.context.now)
+
+    def _drop(self, exchange: Exchange, why: object) -> None:
+        """Close a stream whose input is not taken, and count and log that."""
+        self._close(exchange)
+        self.symptoms.drop("stream", exchange.peer, why)
 
     def _next_stream(self) -> StreamId:
         self._last_stream_id += 1

@@ -11,7 +11,7 @@ PARALLEL_MAX = 8
 class JoinRun:
     """A join of several addresses: which are waiting, which answered, which failed."""
 
-    __slots__ = ("_active", "_failures", "_waiting", "contacted", "handle")
+    __slots__ = ("_active", "_waiting", "contacted", "failures", "handle")
 
     def __init__(
         self,
@@ -24,9 +24,10 @@ class JoinRun:
         refusals = {address: refusal(address.host) for address in addresses}
         self._waiting = [address for address in addresses if refusals[address] is None][::-1]
         self._active = 0
-        self._failures = [
+        self.failures = tuple(
             f"Failed to join {address.host}: {why}" for address, why in refusals.items() if why
-        ]
+        )
+        """One error message for each address that did not answer."""
         self.contacted = 0
         self.handle = handle
 
@@ -34,11 +35,6 @@ class JoinRun:
     def is_over(self) -> bool:
         """Every address has answered or failed."""
         return not self._waiting and not self._active
-
-    @property
-    def failures(self) -> tuple[str, ...]:
-        """One error message for each address that did not answer."""
-        return tuple(self._failures)
 
     def next_addresses(self) -> list[Address]:
         """The addresses to contact now."""
@@ -56,4 +52,4 @@ class JoinRun:
     def failed(self, error: str) -> None:
         """An address did not answer."""
         self._active -= 1
-        self._failures.append(error)
+        self.failures += (error,)

@@ -344,7 +344,20 @@ class MemberTable:
         def suits(peer: Peer) -> bool:
             return peer.state is State.ALIVE and peer is not self.local and peer is not but
 
-        return self._choose(k, rng, suits)
+        order = self._order
+        size = len(order)
+        if size <= 3 * k + 1:
+            pool = list(filter(suits, order))
+            return pool if len(pool) <= k else rng.sample(pool, k)
+        # In a large table, drawing is faster than scanning; 3n draws almost certainly find k.
+        chosen: list[Peer] = []
+        for _ in range(3 * size):
+            peer = order[int(rng.random() * size)]
+            if suits(peer) and peer not in chosen:
+                chosen.append(peer)
+                if len(chosen) == k:
+                    break
+        return chosen
 
     def next_to_gossip(self, k: int, *, died_after: float) -> list[Peer]:
         """Return the next `k` members to gossip to.
@@ -547,23 +560,6 @@ class MemberTable:
             if not peer.is_known and peer is not self.local:
                 return peer
         return None
-
-    def _choose(self, k: int, rng: Random, suits: Callable[[Peer], bool]) -> list[Peer]:
-        """Return up to `k` different random entries for which `suits` is true."""
-        order = self._order
-        size = len(order)
-        if size <= 3 * k + 1:
-            pool = [peer for peer in order if suits(peer)]
-            return pool if len(pool) <= k else rng.sample(pool, k)
-        # In a large table, drawing is faster than scanning; 3n draws almost certainly find k.
-        chosen: list[Peer] = []
-        for _ in range(3 * size):
-            peer = order[int(rng.random() * size)]
-            if suits(peer) and peer not in chosen:
-                chosen.append(peer)
-                if len(chosen) == k:
-                    break
-        return chosen
 
 
 def _size(name: str, addr: bytes, meta: bytes) -> int:

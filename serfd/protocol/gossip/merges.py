@@ -82,7 +82,7 @@ class Merge:
 
     __slots__ = (
         "_states", "asked", "disputes", "held", "is_gossiped", "is_news", "join", "member",
-        "other_key", "peer", "present", "present_there", "upper_steps", "user_state", "with_join",
+        "other_key", "peer", "present", "present_there", "steps", "user_state", "with_join",
     )  # fmt: skip
 
     def __init__(
@@ -115,8 +115,8 @@ class Merge:
         # In reverse, so that merged states are freed.
         self._states = exchange.states[::-1]
         self.user_state = user_state
-        self.upper_steps: Iterator[None] | None = None
-        """Merges the state of the layer above, step by step; set once every member is merged."""
+        self.steps: Iterator[None]
+        """Each step merges a slice; `Merges.add` sets this."""
         self.is_news = is_news
         self.is_gossiped = is_gossiped
         self.present_there: list[str] = []
@@ -190,9 +190,11 @@ class Merges:
         if not is_gossiped and not all(merge.is_news for merge in self._waiting):
             is_news = False
         present = self.table.present
-        self._waiting.append(
-            Merge(exchange, user_state, is_news=is_news, present=present, is_gossiped=is_gossiped)
+        merge = Merge(
+            exchange, user_state, is_news=is_news, present=present, is_gossiped=is_gossiped
         )
+        merge.steps = self._merge_in_slices(merge)
+        self._waiting.append(merge)
         if len(self._waiting) == 1:  # Otherwise a merge is in progress already.
             self._merge_next()
 
@@ -210,7 +212,8 @@ class Merges:
         self.held_bytes.change(merge.peer.host, -merge.held)
         if self._waiting:
             self.context.call_later(SLICE_GAP, self._merge_next)
-        if self._merge_slice(merge):
+        # Each step yields None, so the end needs a marker of its own.
+        if next(merge.steps, _OVER) is not _OVER:
             # Behind the others, so that a long one does not hold them up.
             self._waiting.append(merge)
             self._shares.take(merge.peer.host)
@@ -262,19 +265,18 @@ class Merges:
         # A state that has added a member cannot be this node's own, whoever has sent it.
         return asked_another or table.present > merge.present
 
-    def _merge_slice(self, merge: Merge) -> bool:
-        """Merge a slice of a peer's state. Return whether there is more."""
-        if merge.upper_steps is None:
+    def _merge_in_slices(self, merge: Merge) -> Iterator[None]:
+        """Merge a peer's members, and then the part of the layer above."""
+        while True:
             version_max = self.table.version + SLICE_CHANGES
             for _ in range(0, SLICE, STEP):
                 self._merge_states(merge.take(STEP), merge)
-                if merge.is_over or self.table.version >= version_max:
+                if merge.is_over:
+                    yield from self._merge_upper_layer(merge)
+                    return
+                if self.table.version >= version_max:
                     break
-            if not merge.is_over:
-                return True
-            merge.upper_steps = self._merge_upper_layer(merge)
-        # Each step of `upper_steps` yields None, so its end needs a marker of its own.
-        return next(merge.upper_steps, _OVER) is not _OVER
+            yield
 
     def _merge_upper_layer(self, merge: Merge) -> Iterator[None]:
         """Merge the layer above's part, and then ask the members that the peer knows to be gone."""

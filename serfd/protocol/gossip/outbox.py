@@ -260,13 +260,12 @@ class Outbox:
         present = self.table.present - 1
         # Only in a small cluster do the queues track who has got each message; None: they do not.
         target = Target(to, present) if present <= TRACKED_MAX else None
+        first, second = self._take_rumours, self._take_messages
         if self._topics_first:
-            messages = self._take_messages(budget, room, target)
-            left = budget - sum(map(len, messages)) - PART_OVERHEAD * len(messages)
-            return messages + self._take_rumours(left, room - len(messages), target)
-        rumours = self._take_rumours(budget, room, target)
-        left = budget - sum(map(len, rumours)) - PART_OVERHEAD * len(rumours)
-        return rumours + self._take_messages(left, room - len(rumours), target)
+            first, second = second, first
+        parts = first(budget, room, target)
+        left = budget - sum(map(len, parts)) - PART_OVERHEAD * len(parts)
+        return parts + second(left, room - len(parts), target)
 
     def _broadcast_timed_out(self, handle: Hashable) -> None:
         self.delegate.broadcast_over(handle, in_time=False)
