@@ -232,23 +232,12 @@ def decode_votes(payload: bytes) -> tuple[bytes, ...] | None:
 
 def encode_vote(vote: Vote) -> bytes:
     """Return the payload of an ack."""
-    wire = _WireVote(
-        tuple(map(as_bytes, vote.rivals)),
-        vote.mark,
-        vote.uptime or 0.0,
-        vote.knows_holder,
-        vote.mark_since,
-        vote.role,
-        vote.memory,
-        as_bytes(vote.holder),
-        vote.settings,
-        vote.leftovers,
-        vote.ended,
-        vote.announced,
-        vote.is_unfit,
-        vote.has_lost_mark,
-    )
-    return _VERSION + msgpack.encode(wire)
+    fields = structs.asdict(vote)
+    del fields["voter"], fields["ballot"], fields["local"]
+    fields["rivals"] = tuple(map(as_bytes, vote.rivals))
+    fields["holder"] = as_bytes(vote.holder)
+    fields["uptime"] = vote.uptime or 0.0
+    return _VERSION + msgpack.encode(_WireVote(**fields))
 
 
 def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
@@ -260,27 +249,13 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     if not payload.startswith(_VERSION[:1]):
         return Vote(voter, ballot, memory=math.inf)  # it keeps no requests, so has lost none
     wire = _decode(payload, _VOTE)
+    fields = structs.asdict(wire)
+    fields["rivals"] = tuple(map(_name, wire.rivals))
+    fields["holder"] = _name(wire.holder)
     # 0.16.0 sends an unfit candidate as VOTER. An unknown role, from a later release,
     # is read as CANDIDATE, which asks nothing of this node.
-    role = Role.CANDIDATE if wire.is_unfit else _ROLES.get(wire.role, Role.CANDIDATE)
-    return Vote(
-        voter,
-        ballot,
-        tuple(map(_name, wire.rivals)),
-        wire.mark,
-        wire.uptime,
-        wire.knows_holder,
-        wire.mark_since,
-        role,
-        wire.memory,
-        _name(wire.holder),
-        wire.settings,
-        wire.leftovers,
-        wire.ended,
-        wire.announced,
-        wire.is_unfit,
-        wire.has_lost_mark,
-    )
+    fields["role"] = Role.CANDIDATE if wire.is_unfit else _ROLES.get(wire.role, Role.CANDIDATE)
+    return Vote(voter, ballot, **fields)
 
 
 def is_later_ballot(content: bytes) -> bool:
