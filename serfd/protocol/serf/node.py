@@ -24,6 +24,7 @@ from serfd.protocol.serf.node_view import NodeView
 from serfd.protocol.serf.query_sender import UserAsker
 from serfd.protocol.serf.query_values import QueryParams, check_name
 from serfd.protocol.serf.serf_layer import SerfLayer
+from serfd.protocol.serf.stats import Stats
 from serfd.protocol.wire.sealing import Keyring
 from serfd.protocol.wire.swim_messages import name_fault
 
@@ -81,6 +82,7 @@ class Node(NodeView):
         self._gossip_context = layer.gossip_context
         self.memberlist = layer.memberlist
         self._members = layer.members
+        self._stats = Stats(context, layer)
         self._notify_changed: Callable[[], None] | None = None
         self.notify_missing: Callable[[], None] | None = None
         """Is called, by a `Notify`, after each change of the missing members or of the trust."""
@@ -339,7 +341,7 @@ class Node(NodeView):
 
     def stats(self) -> dict[str, str]:
         """Return figures under Serf's names, and some more (spec/serf 17)."""
-        return self.layer.stats.report(self.trust, is_isolated=self.layer.trust_rule.is_isolated)
+        return self._stats.report()
 
     def _set_time(self, now: float) -> None:
         self._context.now = self._gossip_context.now = now
@@ -347,7 +349,7 @@ class Node(NodeView):
     def _reap(self) -> None:
         """Forget members that are gone for long; look for those that failed."""
         self._context.call_later(REAP_INTERVAL, self._reap)
-        self.layer.stats.measure()
+        self._stats.measure()
         self._members.expire_leave_intents(self._context.now)
         self.layer.missing.reap()
         # A failed member may only be cut off, so the search for it goes on after it is forgotten.

@@ -40,7 +40,6 @@ from serfd.protocol.serf.round_trips import RoundTrips
 from serfd.protocol.serf.search import Rejoining, Search
 from serfd.protocol.serf.services import Services
 from serfd.protocol.serf.snapshot_writer import SnapshotWriter
-from serfd.protocol.serf.stats import Stats
 from serfd.protocol.serf.trust import TrustRule
 from serfd.protocol.serf.user_events import EventReceiver, EventSender
 from serfd.protocol.wire.sealing import Keyring
@@ -228,17 +227,6 @@ class SerfLayer:
             missing=self.missing,
             drop=self.memberlist.symptoms.drop,
             settled=self.member_settled,
-        )
-        self.stats = Stats(
-            context,
-            self.members,
-            self.memberlist,
-            membership=self.membership,
-            events=self.event_receiver,
-            queries=self.query_receiver,
-            round_trips=self.round_trips,
-            other_keys=self.other_keys,
-            keyring=keyring,
         )
         if self.snapshot is not None:
             self._restore(self.snapshot, config)
