@@ -43,7 +43,7 @@ def main(arguments: list[str] | None = None) -> int:
         seeds = options.seeds or [seed]
         return _run_scenario(options.scenario, seeds, until_failure=options.until_failure)
     if options.seeds is None:
-        outcome, cpu = _play(options, seed)
+        outcome, cpu = _play(options, seed, options.only)
         _print_timeline(outcome, cpu)
         return 1 if outcome.failure is not None else 0
     return _play_many(options)
@@ -74,17 +74,16 @@ def _play_one_of_many(options: argparse.Namespace, seed: int) -> tuple[str, bool
 
     A run that fails is repeated with fewer and fewer faults, so that its timeline is short.
     """
-    outcome, cpu = _play(options, seed)
-    if outcome.failure is None or cpu > REDUCED_CPU_MAX:
-        return _summary_line(seed, outcome, cpu), outcome.failure is not None, cpu, outcome.shares
+    outcome, cpu = _play(options, seed, options.only)
+    has_failed = outcome.failure is not None
 
-    def with_only(faults: Sequence[int]) -> Outcome:
-        fewer = argparse.Namespace(**{**vars(options), "only": faults})
-        return _play(fewer, seed)[0]
+    def fails_with(only: Sequence[int]) -> bool:
+        return _play(options, seed, only)[0].failure is not None
 
-    needed = fewest_faults(len(outcome.faults), lambda some: with_only(some).failure is not None)
-    outcome = with_only(needed)
-    return _summary_line(seed, outcome, cpu), True, cpu, outcome.shares
+    if has_failed and cpu <= REDUCED_CPU_MAX:
+        needed = fewest_faults(len(outcome.faults), fails_with)
+        outcome, _ = _play(options, seed, needed)
+    return _summary_line(seed, outcome, cpu), has_failed, cpu, outcome.shares
 
 
 def _options() -> argparse.ArgumentParser:
@@ -161,8 +160,10 @@ def _run_scenario(name: str, seeds: Iterable[int], *, until_failure: bool) -> in
     return 1 if missed else 0
 
 
-def _play(options: argparse.Namespace, seed: int) -> tuple[Outcome, float]:
-    """Do the run of one seed; return its outcome and the seconds of CPU that it took."""
+def _play(
+    options: argparse.Namespace, seed: int, only: Sequence[int] | None
+) -> tuple[Outcome, float]:
+    """Run one seed with `only` these faults, or all; return the outcome and its seconds of CPU."""
     nodes, profile = draw_cluster(seed)
     nodes = options.nodes or nodes
     profile = options.profile or profile
@@ -171,8 +172,8 @@ def _play(options: argparse.Namespace, seed: int) -> tuple[Outcome, float]:
     if options.loss:
         replay += f" --loss {options.loss:g}"
     replay += f" --profile {profile}"
-    if options.only is not None:
-        replay += f" --only {','.join(map(str, options.only)) or 'none'}"
+    if only is not None:
+        replay += f" --only {','.join(map(str, only)) or 'none'}"
     started_at = time.process_time()
     outcome = play(
         seed,
@@ -180,7 +181,7 @@ def _play(options: argparse.Namespace, seed: int) -> tuple[Outcome, float]:
         seconds=seconds,
         loss=options.loss,
         profile=profile,
-        only=options.only,
+        only=only,
         replay=replay,
     )
     return outcome, time.process_time() - started_at

@@ -50,7 +50,7 @@ class Interpreter:
     def __post_init__(self) -> None:
         self.processes: dict[str, Process] = {}
         """The latest process of each place, by its key."""
-        self.unfinished: list[IssuedCommand] = []
+        self.unfinished: dict[Command[Any], IssuedCommand] = {}
         self.snapshots: dict[str, list[str]] = {}
         """The lines of the snapshot files, by place; a place without an entry has no file."""
         self.packets = 0
@@ -58,7 +58,6 @@ class Interpreter:
         self.cpu: SharedCpu | None = None
         """The CPU that all processes share; None: their work takes no time."""
         self._at_address: dict[Address, Process] = {}
-        self._issued: dict[Command[Any], IssuedCommand] = {}
         self.streams = Streams(self.agenda, self.network, self._at_address, self._give_input)
 
     # Processes and commands.
@@ -78,8 +77,9 @@ class Interpreter:
         process.suspects = ()
         process.backlog = None
         self.streams.reset(process)
-        for issued in [pending for pending in self.unfinished if pending.process is process]:
-            self._drop(issued)
+        for command, issued in list(self.unfinished.items()):
+            if issued.process is process:
+                del self.unfinished[command]
         self.record.changed()
 
     def pause(self, process: Process, seconds: float) -> None:
@@ -93,8 +93,7 @@ class Interpreter:
         assert process.is_running, f"{process.key} does not run"
         assert not process.is_paused, f"{process.key} is paused"
         issued = IssuedCommand(process, command, self.agenda.now)
-        self.unfinished.append(issued)
-        self._issued[command] = issued
+        self.unfinished[command] = issued
         self.record.changed()
         # Effects are carried out in the next step, so that the caller can wait for the result.
         self.agenda.after(0.0, self.settle, process)
@@ -103,7 +102,7 @@ class Interpreter:
     def forget(self, issued: IssuedCommand) -> None:
         """End a query without a result; any other command runs to completion."""
         if issued.process.node.forget(self.agenda.now, issued.command):
-            self._drop(issued)
+            del self.unfinished[issued.command]
 
     def packet_arrives(self, to: Address, data: bytes, source: Address) -> None:
         """Give a packet to the process at an address, unless it has ended."""
@@ -283,22 +282,17 @@ class Interpreter:
             listener(event)
 
     def _finish(self, process: Process, command: Command[Any], result: Any) -> None:
-        issued = self._issued.get(command)
+        issued = self.unfinished.pop(command, None)
         assert issued is not None, f"{command} of {process.key} finished twice, or was not issued"
         issued.finished_at = self.agenda.now
         issued.result = result
-        self._drop(issued)
         for step in issued.on_finish:
             step(issued)
 
     def _answer(self, command: Command[Any], answer: Any) -> None:
-        issued = self._issued.get(command)
+        issued = self.unfinished.get(command)
         if issued is None:
             return  # it was forgotten at an answer just before
         issued.answers.append(answer)
         for step in issued.on_answer:
             step(answer)
-
-    def _drop(self, issued: IssuedCommand) -> None:
-        self.unfinished.remove(issued)
-        del self._issued[issued.command]

@@ -65,21 +65,19 @@ class Streams:
             else:
                 socket.unsent.append(segment)
 
-    def close(self, process: Process, stream: StreamId) -> None:
+    def close(self, process: Process, stream: StreamId, error: str | None = None) -> None:
         """Close the stream after what was written; this side gets no further inputs from it."""
         socket = process.sockets.get(stream)
         if socket is None:
             return
         self._forget(socket)
         if socket.is_connected:
-            self._transmit(socket, (None,))
+            self._transmit(socket, (error,))
 
     def reset(self, process: Process) -> None:
         """Break all connections of a process that has ended."""
-        for socket in list(process.sockets.values()):
-            self._forget(socket)
-            if socket.is_connected:
-                self._transmit(socket, ("read: connection reset by peer",))
+        for stream in list(process.sockets):
+            self.close(process, stream, "read: connection reset by peer")
 
     # Connecting.
 
@@ -101,10 +99,8 @@ class Streams:
         if not target.is_running:
             self.agenda.after(delay, self._refused, caller, to)
             return
-        accepted = Socket(target, None)
-        accepted.peer = caller
+        accepted = Socket(target, None, peer=caller, is_connected=True)
         caller.peer = accepted
-        accepted.is_connected = True
         self._opened += 1
         peer = Address(caller.process.address.host, PORTS_FROM + self._opened % PORTS)
         self.give_input(target, self._accept, accepted, peer)
