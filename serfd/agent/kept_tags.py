@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred
@@ -33,12 +32,12 @@ class KeptTags:
     power cut as a second primary. The file has no more tags than the node and its configuration.
     """
 
-    def __init__(self, state_dir: str, in_thread: Callable[..., Deferred[str]], clock: Any) -> None:
+    def __init__(self, state_dir: str, state_file: Callable[..., StateFile]) -> None:
         """Without `state_dir`, or if the boot cannot be told from the next, nothing is stored."""
         self._boot = boot_id() if state_dir else ""
         path = Path(state_dir, FILE) if self._boot else None
         self._changes: dict[str, _Change] = {}
-        self.file = StateFile(path, lambda: _Stored(self._boot, self._changes), in_thread, clock)
+        self.file = state_file(path, lambda: _Stored(self._boot, self._changes))
         self.configured: Mapping[str, str] = {}
         """The tags of the current configuration."""
 

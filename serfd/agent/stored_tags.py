@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
@@ -36,8 +36,7 @@ class StoredTags:
         *,
         announce: Callable[[Mapping[str, str], Sequence[str]], Deferred[None]],
         unstored: Callable[[], Collection[str]],
-        in_thread: Callable[..., Deferred[str]],
-        clock: Any,
+        state_file: Callable[..., StateFile],
     ) -> None:
         """`announce` sets and deletes tags in the protocol. The file omits the `unstored` tags."""
         self._node = node
@@ -45,7 +44,7 @@ class StoredTags:
         self._announce = announce
         self._unstored = unstored
         self._unwritten_changes: dict[object, _Change] = {}
-        self.file = StateFile(path, self._as_stored, in_thread, clock, encode=encode_tags_file)
+        self.file = state_file(path, self._as_stored, encode=encode_tags_file)
 
     def update(
         self, tags: Mapping[str, str], delete: Sequence[str], *, store_first: bool

@@ -1,10 +1,13 @@
 """Which changes of tags outlast a restart of serfd."""
 
+from functools import partial
+
 import pytest
 from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
 from serfd.agent.kept_tags import KeptTags
+from serfd.system.storage.state_file import StateFile
 from tests.rpc.cluster import agent_of
 
 CONFIGURED = {"role": "primary", "canary": "yes"}
@@ -16,7 +19,7 @@ def start(tmp_path, monkeypatch):
 
     def start(configured=CONFIGURED, boot="first"):
         monkeypatch.setattr("serfd.agent.kept_tags.boot_id", lambda: boot)
-        kept = KeptTags(str(tmp_path), execute, Clock())
+        kept = KeptTags(str(tmp_path), partial(StateFile, in_thread=execute, clock=Clock()))
         return kept, kept.resume(configured)
 
     return start

@@ -13,7 +13,7 @@ import zlib
 from collections import Counter
 from contextlib import closing
 from dataclasses import dataclass, field
-from functools import reduce
+from functools import partial, reduce
 from operator import getitem
 from pathlib import Path
 from random import Random
@@ -37,6 +37,7 @@ from serfd.protocol.serf.snapshot import Snapshot, replay
 from serfd.protocol.wire.sealing import Keyring
 from serfd.system.storage.history_file import HistoryFile
 from serfd.system.storage.keyring_file import RotatedKeys
+from serfd.system.storage.state_file import StateFile
 from serfd.system.subprocesses.pid_file import PidFiles, Program
 from serfd.testing import SerfCluster
 from tests.agent.outages.expectations import configure
@@ -102,9 +103,10 @@ class Json:
 
 def changed_tags(name, site, tmp_path):
     path = tmp_path / name
-    KeptTags(str(tmp_path), execute, Clock()).note({"role": "db"}, [])
+    state_file = partial(StateFile, in_thread=execute, clock=Clock())
+    KeptTags(str(tmp_path), state_file).note({"role": "db"}, [])
     Json(("state", "tags"), WRAPPED).grow(path)
-    kept = KeptTags(str(tmp_path), execute, Clock())
+    kept = KeptTags(str(tmp_path), state_file)
     assert kept.resume({}) == ({"role": "db"}, [])
     assert "later_key is ignored" in kept.file.problem.current.cause
     kept.note({"rack": "7"}, [])
