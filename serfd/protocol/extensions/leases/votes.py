@@ -47,6 +47,7 @@ class _OpenBallot(Struct, frozen=True):
     """A ballot, and the function that gets the vote on it."""
 
     ballot: Ballot
+    encoded: bytes
     voted: Voted
 
 
@@ -56,7 +57,6 @@ class _Bundle(Struct, eq=False):
     peer: Peer
     bytes_left: int
     open_ballots: list[_OpenBallot] = []
-    encoded: list[bytes] = []
 
 
 @dataclass(eq=False, repr=False)
@@ -107,7 +107,7 @@ class Votes:
                     self.context.notify(voted, vote)
             elif peer is not None:
                 encoded = encoded or encode_ballot(ballot)
-                self._add(peer, _OpenBallot(ballot, voted), encoded)
+                self._add(peer, _OpenBallot(ballot, encoded, voted))
 
     def send_bundles(self) -> None:
         """Send the ballots that were held back so that several can share one packet."""
@@ -173,16 +173,15 @@ class Votes:
             votes.append(encoded)
         return votes
 
-    def _add(self, peer: Peer, open_ballot: _OpenBallot, encoded: bytes) -> None:
+    def _add(self, peer: Peer, open_ballot: _OpenBallot) -> None:
         name = peer.name
-        size = len(encoded) + PART_OVERHEAD
+        size = len(open_ballot.encoded) + PART_OVERHEAD
         if name in self._unsent and self._unsent[name].bytes_left < size:
             self._send(name)
         if (bundle := self._unsent.get(name)) is None:
             head = encode(self.prober.ping_message(0, name))
             bundle = self._unsent[name] = _Bundle(peer, self._room - len(head))
         bundle.open_ballots.append(open_ballot)
-        bundle.encoded.append(encoded)
         bundle.bytes_left -= size
         # A voter that is not known to read bundles gets each ballot alone. For the others, a timer
         # without delay lets all leases that are due at this moment add their ballots first.
@@ -193,9 +192,10 @@ class Votes:
 
     def _send(self, name: str) -> None:
         bundle = self._unsent.pop(name)
-        further = tuple(bundle.encoded[1:])
+        first, *others = bundle.open_ballots
+        further = tuple(other.encoded for other in others)
         seq = (self._bundle_pings if further else self._single_pings).open(bundle, ROUND_TRIP_MAX)
-        content = encode_ballot(bundle.open_ballots[0].ballot, further)
+        content = encode_ballot(first.ballot, further)
         ping = self.prober.ping_message(seq, name)._replace(ballot=content)
         self.sender.send((encode(ping),), bundle.peer.address)
 
@@ -217,8 +217,8 @@ class Votes:
                 if payload:
                     self._pass_on(name, open_ballot, payload)
         # The voter had no room for more votes, or has gone back to a release without bundles.
-        for index in range(len(payloads) if payloads else 1, len(open_ballots)):
-            self._add(bundle.peer, open_ballots[index], bundle.encoded[index])
+        for open_ballot in open_ballots[len(payloads) if payloads else 1 :]:
+            self._add(bundle.peer, open_ballot)
 
     def _pass_on(self, voter: str, open_ballot: _OpenBallot, payload: bytes) -> None:
         vote = decode_vote(voter, open_ballot.ballot, payload)
