@@ -22,7 +22,7 @@ def test_the_printed_command_sets_up_a_further_machine(run, tmp_path, monkeypatc
     first = load([tmp_path])
     assert (first.bind, first.retry_join, first.own_process) == ("10.9.0.0/24", [], True)
     assert first.resync_members == "auto"  # `true` would repeat a pager that fails
-    assert first.remote_maint
+    assert not first.remote_maint
     assert first.drop_in_dir == str(tmp_path / "plugins.d")
     assert (tmp_path / "plugins.d").stat().st_mode & 0o777 == 0o755
     assert first.rpc_anonymous == "none"
@@ -39,6 +39,7 @@ def test_the_printed_command_sets_up_a_further_machine(run, tmp_path, monkeypatc
     second = load([tmp_path / "b"])
     assert (second.bind, second.retry_join) == (first.bind, [f"{HOST}:7946"])
     assert second.encrypt_key == first.encrypt_key
+    assert not second.rejoin_after_leave  # its join list brings it back
 
 
 def test_a_temporary_address_that_leads_to_the_seed_is_not_written(run, tmp_path):
