@@ -52,8 +52,8 @@ from plugin_memory import plugin_memory
 MERGE_STEPS = 300
 """Milliseconds, each with one slice of work, in which a node has merged 10,000 members."""
 ON_THE_PAGE = (
-    "start", "ctl", "intake", "script", "members-rpc", "join", "leave", "event", "query", "idle",
-    "kill", "fail-after", "events", "storm",
+    "start", "ctl", "intake", "script", "members-rpc", "join", "leave", "event", "query",
+    "default-path", "idle", "kill", "fail-after", "events", "storm",
 )  # fmt: skip
 """The benchmarks that have a row on the page, the shortest first."""
 

@@ -33,6 +33,7 @@ IN_THE_README = {
     'the same with [`fail_after = "1s"`](docs/concepts/fail-after.md)': (
         "`fail_after` 1 s, kill to failed on all of 10"
     ),
+    "from the `event` command to a shell handler": "`event` command to a shell handler",
     "share delivered of a burst of 1,000 events": "1,000 events into 10: delivered, mean",
     "startup": "start, until it is answered",
     "memory, without a key or plugins": "bare agent, resident memory",
