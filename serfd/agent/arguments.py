@@ -1,7 +1,9 @@
 """`checks_arguments`: checks the arguments of a class's public methods against their annotations.
 
 A wrong value that gets past the method it was given to fails far from its cause, or on other
-members. So it is refused at the call, unless it can mean only one thing: then it is converted.
+members. So it is refused at the call. Only what the manual names is converted: text for a payload,
+a status, a number or a duration, and one string for a list. Bytes, a path or a status may stand for
+text, because the API itself hands those out.
 
 The classes of the plugin API use this as a decorator. At a method's first call, each annotation is
 turned into a conversion, which returns the value in the wanted type, or raises.
@@ -32,7 +34,7 @@ from typing import (
     get_type_hints,
 )
 
-from msgspec import Struct, structs
+from msgspec import structs
 
 from serfd.base.errors import ArgumentError
 from serfd.base.problems import NodeProblem
@@ -84,8 +86,6 @@ class _Parameter(NamedTuple):
         try:
             return self.convert(value)
         except _Refused as refused:
-            if value is None and not self.default:  # `None` for "" or (): nothing is given
-                return self.default
             raise ArgumentError(
                 f"{self.label}{refused.place} is {_described(refused.value)}, "
                 f"expected {refused.expected}"
@@ -189,8 +189,6 @@ def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
         options = [
             _conversion(part, is_duration=is_duration) for part in parts if part is not NoneType
         ]
-        if [get_origin(part) for part in parts] == [Mapping, Iterable]:  # pairs may repeat a key
-            return lambda value: options[0 if isinstance(value, Mapping) else 1](value)
         return partial(_any_of, options, parts)
     if origin is Literal:
         return partial(_choice, parts)
@@ -208,10 +206,12 @@ def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
         return _duration
     if hint in _SIMPLE:
         return _SIMPLE[hint]
-    if not isinstance(origin, type) or origin in (Any, object):
-        return _provider if hasattr(origin, "providedBy") else _unchanged
-    if origin.__name__ == "PluginAgent":
-        return _agent
+    if hasattr(origin, "providedBy"):  # the only Zope interface in any annotation
+        return partial(_having, "buildProtocol", "a protocol factory")
+    if not isinstance(origin, type) or origin is Any or getattr(origin, "_is_protocol", False):
+        return _unchanged
+    if origin.__name__ == "PluginAgent":  # a plugin may put an object in front of its agent
+        return partial(_having, "later", "the plugin's agent")
     return partial(_choice if issubclass(origin, Enum) else _instance, origin)
 
 
@@ -225,18 +225,14 @@ def _unchanged(value: object) -> object:
 def _text(value: object) -> str:
     if isinstance(value, str):
         return without_half_characters(value)  # which no message or file could hold
-    if isinstance(value, os.PathLike):
+    if isinstance(value, bytes | os.PathLike):
         return os.fsdecode(value)
-    if isinstance(value, bytes | bytearray):
-        return value.decode("utf-8", "surrogateescape")
     if isinstance(value, Enum) and hasattr(value, "text"):
         return str(value.text)
     raise _Refused(value, "a string")
 
 
 def _bytes(value: object) -> bytes:
-    if value is None:
-        return b""
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if isinstance(value, str):
@@ -260,11 +256,9 @@ def _number(value: Any) -> float:
         raise _Refused(value, "a number") from None
 
 
-def _whole_number(value: object) -> float:
+def _whole_number(value: object) -> int:
     with suppress(_Refused):
         number = _number(value)
-        if number == math.inf:  # as a limit
-            return number
         if number % 1 == 0:
             return int(number)
     raise _Refused(value, "a whole number")
@@ -279,15 +273,8 @@ def _duration(value: object) -> float:
                 return parse_duration(value)
         raise _Refused(value, "seconds, or a duration like '500ms' or '5m'") from None
     if math.isnan(seconds):
-        raise _Refused(_Duration(seconds), "a number of seconds")
+        raise _Refused(seconds, "a number of seconds")
     return seconds
-
-
-class _Duration(float):
-    """A number of seconds that an error shows with its unit."""
-
-    def __repr__(self) -> str:
-        return f"{self:g} s"
 
 
 def _function(value: object) -> object:
@@ -302,17 +289,10 @@ def _plain_function(value: object) -> object:
     return _function(value)
 
 
-def _provider(value: object) -> object:
-    """Accept a protocol factory, the only Zope interface that any argument is annotated with."""
-    if isinstance(value, type) or not hasattr(value, "buildProtocol"):
-        raise _Refused(value, "a protocol factory")
-    return value
-
-
-def _agent(value: object) -> object:
-    """Accept a plugin's agent, or an object that the plugin has put in front of it."""
-    if not (hasattr(value, "reactor") and hasattr(value, "later")):
-        raise _Refused(value, "the plugin's agent")
+def _having(method: str, expected: str, value: object) -> object:
+    """Accept any object that has this method, but not its class."""
+    if isinstance(value, type) or not hasattr(value, method):
+        raise _Refused(value, expected)
     return value
 
 
@@ -326,22 +306,19 @@ def _choice(choices: Any, value: object) -> object:
 
 
 def _instance(kind: type, value: object) -> object:
-    """Accept an instance of a class, or an object that has all of its fields."""
+    """Accept an instance of a class. Of an `_Unimported` one, only the name is known."""
     if issubclass(kind, _Unimported):
-        if any(base.__name__ == kind.__name__ for base in type(value).__mro__):
-            return value
-    elif getattr(kind, "_is_protocol", False) or isinstance(value, kind):
-        return value
-    fields = getattr(kind, "__struct_fields__", None) or getattr(kind, "_fields", ())
-    if not fields or not all(hasattr(value, field) for field in fields):
+        is_instance = any(base.__name__ == kind.__name__ for base in type(value).__mro__)
+    else:
+        is_instance = isinstance(value, kind)
+    if not is_instance:
         raise _Refused(value, f"an instance of {kind.__name__}")
     return value
 
 
 def _problem(value: Any) -> object:
     """Convert a `NodeProblem` field by field: plugins fill it in, and `serfctl status` shows it."""
-    if not isinstance(value, NodeProblem):
-        return _instance(NodeProblem, value)
+    _instance(NodeProblem, value)
     fields = {
         name: _at(f".{name}", convert, getattr(value, name)) for name, convert in _PROBLEM.items()
     }
@@ -370,17 +347,12 @@ def _pair(value: object) -> object:
     return _items(_text, value)
 
 
-def _mapping(convert_key: _Convert, convert: _Convert, value: Any) -> object:
-    # A plugin's `Settings` object may stand in for a table of any values; the method checks it.
-    if convert is _unchanged and isinstance(value, Struct):
-        return value
-    try:
-        given = dict(value)
-    except (TypeError, ValueError):
-        raise _Refused(value, "a dict") from None
+def _mapping(convert_key: _Convert, convert: _Convert, value: object) -> object:
+    if not isinstance(value, Mapping):
+        raise _Refused(value, "a dict")
     return {
         _at("'s key", convert_key, key): _at(f"[{key!r}]", convert, item)
-        for key, item in given.items()
+        for key, item in value.items()
     }
 
 

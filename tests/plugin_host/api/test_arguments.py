@@ -84,9 +84,14 @@ def test_every_argument_of_every_method_refuses_wrong_types(cluster, agent, both
     [
         (lambda it: it.update_tags({"load": 1}), r"tags\['load'\] is 1, expected a string"),
         (lambda it: it.user_event("deploy", {"v": 1}), "payload is of type dict, expected bytes"),
-        (lambda it: it.sleep(math.nan), "seconds is nan s, expected a number of seconds"),
+        (lambda it: it.sleep(math.nan), "seconds is nan, expected a number of seconds"),
         (lambda it: it.join(["a", 5]), r"addresses\[1\] is 5"),
         (lambda it: it.user_event(None), "name is None"),
+        (lambda it: it.services(None), "name is None, expected a string"),
+        (lambda it: it.user_event("deploy", None), "payload is None, expected bytes"),
+        (lambda it: it.history(limit=math.inf), "limit is inf, expected a whole number"),
+        (lambda it: it.members(tags=[("role", "web")]), "tags is of type list, expected a dict"),
+        (lambda it: it.registry.register("db", ServiceSettings()), "table is of type ServiceS"),
         (lambda it: it.members(status="well"), "status 'well', expected alive"),
         (lambda it: it.registry.report("shop", 0), r"report\(\): status is 0"),
         (lambda it: it.report_problem(NodeProblem("db", OSError(), "")), "problem.cause is of"),
@@ -121,10 +126,7 @@ def test_text_is_accepted_where_it_can_mean_only_one_thing(cluster, agent):
 
 def test_values_that_are_close_enough_keep_working(cluster, agent):
     assert agent.member(None) is None
-    agent.registry.register("db", ServiceSettings(port=5432))
-    assert agent.services("db")
-    assert agent.services(None) == agent.services()
-    assert len(agent.members(tags=[("role", "web")], status=iter([1]))) == 2
+    assert len(agent.members(tags={"role": "web"}, status=iter([1]))) == 2
     agent.update_tags({"raw": b"bytes", "path": Path("/srv"), "role": None}, delete={"x"})
     agent.user_event("deploy", bytearray(b"1"), coalesce=0)
     cluster.settle()
