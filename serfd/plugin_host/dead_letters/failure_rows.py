@@ -64,7 +64,6 @@ class FailureRows:
         for event, failure in recent:
             book.add(event, failure)
         book.changed = self.write
-        book.saved = journal.confirm
 
     def write(self) -> None:
         """Pass the changes of the logbook to the journal."""

@@ -11,7 +11,6 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from math import inf
 
 import msgspec
-from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.agent.fate import NO_RUNS, Runs
@@ -63,8 +62,6 @@ class Logbook:
         """The number of failed events that have made room for newer ones."""
         self.changed: Callable[[], None] = lambda: None
         """Is called when the failed events have changed."""
-        self.saved: Callable[[], Deferred[str]] = lambda: succeed("")
-        """Fires when the failed events are on disk, if they are stored; or with the error."""
         self.lost = 0
         """The number of events that have vanished without an entry, since the last reload."""
         self.ended: deque[tuple[Logged, Ending, float, FailedCalls]] = deque(maxlen=ENDED_MAX)

@@ -171,15 +171,15 @@ class Resync:
         self._next_turn_at = -inf  # the plugin may have been fixed
         self._reaps.follow(has_hook="member_reap" in hooks)
 
-    def list_interrupted(self, book: Logbook, waiting: Iterable[Pending]) -> None:
+    def list_interrupted(self, book: Logbook, mailbox: Mailbox) -> None:
         """List the calls that an earlier daemon has begun, and has not finished.
 
-        An event that is still `waiting` in the mailbox is left out: its record says what follows.
+        An event that still waits in the mailbox is left out: its record says what follows.
         """
         calls = self._record.interrupted_calls()
         stored = {
             (event.kind, member.name)
-            for event in (waiting if calls else ())
+            for event in (mailbox if calls else ())
             if type(event) is MemberEvent
             for member in event.members
         }
@@ -188,7 +188,8 @@ class Resync:
                 cut_off = MemberEvent(event.kind, members)
                 book.interrupted(cut_off, "interrupted: serfd ended during the call")
         if calls:
-            _ = book.saved().addCallback(self._interrupted_saved)
+            # The mailbox's journal has the logbook's failed events too.
+            _ = mailbox.confirm().addCallback(self._interrupted_saved)
 
     def _interrupted_saved(self, failure: str) -> None:
         if not failure:
