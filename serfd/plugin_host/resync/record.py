@@ -299,8 +299,7 @@ class ResyncRecord:
 
     def _write_later(self, name: str) -> None:
         self._file.changed(name)
-        if not self._timer.is_set:
-            self._timer.set(WRITE_DELAY)
+        self._timer.set_within(WRITE_DELAY)
 
     def _entry_of(self, name: str) -> Entry:
         places = (place for place in self.places(name) if place not in self._spent)

@@ -21,7 +21,7 @@ from serfd.agent.agent import Agent
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.system.storage.atomic_file import write_atomically, write_synced
 from serfd.system.storage.full_disk import failure_of, unwritten
-from serfd.system.storage.state_file import RETRY, StateFile
+from serfd.system.storage.state_file import RETRY
 from serfd.system.storage.writer import Writer
 
 FOLDER = "resync.d"
@@ -97,8 +97,7 @@ class RecordFile:
         self._entry_of = entry_of
         self._path = None if state_dir is None else state_dir / FOLDER / f"{plugin}.changes"
         whole = None if state_dir is None else state_dir / FOLDER / f"{plugin}.json"
-        self._whole = StateFile(whole, self._all_states, agent.in_thread, agent.reactor)
-        self._whole.problem.connect(agent.report_problem)
+        self._whole = agent.state_file(whole, self._all_states)
         self._unwritable = ProblemSlot(agent.report_problem)
         self._damaged = ProblemSlot(agent.report_problem)
         self._writer = Writer(self._write, self._report, agent.reactor, retry=RETRY)

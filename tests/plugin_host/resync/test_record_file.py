@@ -1,12 +1,14 @@
 """The record's files: a change appends a line, and no crash or damage loses more than it must."""
 
 import json
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import Clock
 
+from serfd.agent.running_node import RunningNode
 from serfd.plugin_host.resync import record_file
 from serfd.plugin_host.resync.record_file import LINES_MIN, Entry, Gone, RecordFile, Row
 
@@ -30,6 +32,7 @@ class Site:
             reactor=Clock(),
             report_problem=lambda problem: self.problems.append(problem) or (lambda: None),
         )
+        agent.state_file = partial(RunningNode.state_file, agent)
         self.file = RecordFile(agent, "pool", self.folder, self.entries.__getitem__)
         return [name.decode() for name, entry in self.file.entries.items() if entry.states]
 
