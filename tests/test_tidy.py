@@ -139,7 +139,7 @@ def test_the_example_shows_the_script_plugin_with_all_its_settings() -> None:
     shown = tomllib.loads("\n".join(line.removeprefix("#") for line in lines[start:]))
     table = shown["plugins"]["script"]
     node: Any = SimpleNamespace(metrics=Metrics(), log_suffix="", _layer=None)
-    made = loader.load(Config(plugins={"script": table}), agent=node)
+    made = loader.Loader(Config(plugins={"script": table}), node).load()
     settings = type(made[0].plugin).Settings  # type: ignore[attr-defined]
     assert table.keys() == set(settings.__struct_fields__)
     read = msgspec.convert(table, settings, dec_hook=decode_duration)

@@ -12,7 +12,7 @@ import logging
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -58,57 +58,6 @@ SCRIPT_PLUGIN = "script"
 """The plugin that Serf's `event_handlers` enable."""
 
 log = logging.getLogger("serfd.hooks.loader")
-
-
-def load(
-    config: Config,
-    agent: Agent,
-    *,
-    held: Sequence[LoadedPlugin] = (),
-    failed: Sequence[LoadedPlugin] = (),
-    bundled: Path | None = None,
-    spawn: Spawn | None = None,
-    refused: Callable[[Refusal], None] | None = None,
-    files: Sequence[str] = (),
-) -> list[LoadedPlugin]:
-    """Return the plugins that the configuration enables, in order, then those of `drop_in_dir`.
-
-    A plugin of `held` is returned as it is if its file and settings are unchanged, and with its new
-    settings if only those have changed and it has the hook `reload`. All other plugins are built.
-    Either all are or none is: every file is imported and every setting checked before the first
-    instance is made.
-
-    Args:
-        config: the configuration.
-        agent: the node.
-        held: the plugins that run.
-        failed: the plugins that have failed, and so are built again even if nothing has changed.
-        bundled: the directory of the plugins that come with serfd.
-        spawn: starts a plugin's own process; by default a real one.
-        refused: gets each file of `drop_in_dir` that cannot be loaded. Such a file is then left
-            out, or its plugin of `held` or `failed` is returned. By default it is an error like
-            any other.
-        files: the files and directories of the configuration, so that an error names its line.
-
-    Raises:
-        ConfigError: it names the plugin or file, what was found and what was expected.
-    """
-    loader = _Loader(config, agent, held, failed, refused, files, bundled, spawn, blocking=True)
-    return without_waiting(loader.load())
-
-
-async def load_again(
-    config: Config,
-    agent: Agent,
-    *,
-    held: Sequence[LoadedPlugin],
-    failed: Sequence[LoadedPlugin] = (),
-    refused: Callable[[Refusal], None] | None = None,
-    files: Sequence[str] = (),
-) -> list[LoadedPlugin]:
-    """Load the plugins for a reload, as `load` does, but without blocking on files or processes."""
-    importlib.invalidate_caches()  # a library may have been installed since the start
-    return await _Loader(config, agent, held, failed, refused, files).load()
 
 
 def prepare_all(config: Config) -> Iterator[Prepared]:
@@ -213,35 +162,62 @@ class _Enabled:
 
 
 @dataclass(eq=False, repr=False)
-class _Loader:
-    """One loading of all plugins: `blocking` for the function `load`, and not for `load_again`."""
+class Loader:
+    """One loading of all plugins.
 
-    _config: Config
-    _agent: Agent
-    _running: Sequence[LoadedPlugin]
-    _failed: Sequence[LoadedPlugin]
-    _refused: Callable[[Refusal], None] | None
-    _files: Sequence[str]
-    _bundled: Path | None = None
-    _spawn: Spawn | None = None
-    blocking: bool = False
-    _template: Template | None = None
+    Its constructor and its methods raise ConfigError, which names the plugin or file, what was
+    found and what was expected.
+    """
+
+    config: Config
+    agent: Agent
+    _: KW_ONLY
+    held: Sequence[LoadedPlugin] = ()
+    """The plugins that run. One is returned as it is if its file and settings are unchanged, and
+    with its new settings if only those have changed and it has the hook `reload`."""
+    failed: Sequence[LoadedPlugin] = ()
+    """The plugins that have failed, and so are built again even if nothing has changed."""
+    bundled: Path | None = None
+    """The directory of the plugins that come with serfd."""
+    spawn: Spawn | None = None
+    """Starts a plugin's own process; by default a real one."""
+    refused: Callable[[Refusal], None] | None = None
+    """Gets each file of `drop_in_dir` that cannot be loaded. Such a file is then left out, or its
+    plugin of `held` or `failed` is returned. By default it is an error like any other."""
+    files: Sequence[str] = ()
+    """The files and directories of the configuration, so that an error names its line."""
 
     def __post_init__(self) -> None:
-        self._enabled = _Enabled(self._config, self._bundled)
-        self._state_root = Path(self._config.state_dir) if self._config.state_dir else None
+        self._blocking = False
+        self._template: Template | None = None
+        self._enabled = _Enabled(self.config, self.bundled)
+        self._state_root = Path(self.config.state_dir) if self.config.state_dir else None
         self._may_fork = self._enabled.may_have_several_processes()
         self._cleanups_on_failure = {name: ExitStack() for name in self._enabled.tables}
         """Each plugin's cleanups end its new process, and forget its new module."""
-        self._held = {plugin.name: plugin for plugin in self._running}
-        self._previous = self._held | {plugin.name: plugin for plugin in self._failed}
+        self._held_by_name = {plugin.name: plugin for plugin in self.held}
+        self._previous = self._held_by_name | {plugin.name: plugin for plugin in self.failed}
         """A drop-in among these stays, with its waiting events, if its new version is refused."""
 
-    async def load(self) -> list[LoadedPlugin]:
+    def load(self) -> list[LoadedPlugin]:
+        """Return the plugins that the configuration enables, in order, then those of `drop_in_dir`.
+
+        Either all are built or none is: every file is imported and every setting checked before the
+        first instance is made.
+        """
+        self._blocking = True
+        return without_waiting(self._load())
+
+    async def load_again(self) -> list[LoadedPlugin]:
+        """Do as `load` does for a reload, but without blocking on files or processes."""
+        importlib.invalidate_caches()  # a library may have been installed since the start
+        return await self._load()
+
+    async def _load(self) -> list[LoadedPlugin]:
         for refusal in self._enabled.drop_ins.refusals:
-            if self._refused is None:
+            if self.refused is None:
                 raise ConfigError(refusal.why)
-            self._refused(refusal)
+            self.refused(refusal)
         with ExitStack() as always, ExitStack() as undo_all:
             always.callback(self._end_template)
             checked = {}
@@ -272,23 +248,27 @@ class _Loader:
             table = self._enabled.tables[name]
             # Hiding the secrets may already add the file and line of the setting.
             has_line = isinstance(error, ConfigError) and hide_outside_values(error, table)
-            if isinstance(error, InvalidTable) and self._files and not has_line:
+            if isinstance(error, InvalidTable) and self.files and not has_line:
                 place = f"plugins.{name}.{error.key}".rstrip(".")
-                if lines := await self._read(partial(locate, self._files, place)):
+                if lines := await self._read(partial(locate, self.files, place)):
                     error.args = (f"{error} ({lines})", *error.args[1:])
-            if self._refused is None or is_signal(error) or not self._enabled.is_drop_in(name):
+            if self.refused is None or is_signal(error) or not self._enabled.is_drop_in(name):
                 raise
             self._cleanups_on_failure[name].close()
             # A plugin that other users can change stops: it may still import its other modules.
             kept = None if isinstance(error, UnsafeFile) else self._previous.get(name)
             why = str(error) if isinstance(error, SerfdError) else repr(error)
             if kept is not None:
-                fate = "keeps running" if name in self._held else "stays, with its waiting events"
+                fate = (
+                    "keeps running"
+                    if name in self._held_by_name
+                    else "stays, with its waiting events"
+                )
                 why = f"{why} (its previous version {fate})"
             # After its message and its first key, `UnknownKeys` has the keys with a value.
             unknown = error.args[2:] if isinstance(error, UnknownKeys) else ()
             why = " ".join(why.split())
-            self._refused(Refusal(name, why, is_running=kept is not None, unknown_keys=unknown))
+            self.refused(Refusal(name, why, is_running=kept is not None, unknown_keys=unknown))
             return kept
 
     async def _check(self, name: str, table: Mapping[str, Any]) -> LoadedPlugin | Prepared | Child:
@@ -302,7 +282,7 @@ class _Loader:
         found = await self._read(partial(self._enabled.find, name, options.plugin))
         # The configuration's `own_process` and `resync_members` are only defaults. `read_options`
         # later applies the plugin's own table.
-        resyncs = self._config.resync_members
+        resyncs = self.config.resync_members
         if isinstance(found, PluginFile) and found.is_bundled:
             read = partial(declared_traits, found.path, table)
             traits = run_plugin_code(read, f"plugin {name!r} cannot be imported", found)
@@ -313,7 +293,7 @@ class _Loader:
             )
         else:
             options = options._replace(
-                own_process=self._config.own_process,
+                own_process=self.config.own_process,
                 resync_members=resyncs if isinstance(resyncs, bool) else None,
             )
         if _is_on(table, "resync_members") and not found.traits.takes_resync:
@@ -326,7 +306,7 @@ class _Loader:
 
     async def _read(self, read: Callable[[], T]) -> T:
         # A plugin's folder may have a virtual environment, with tens of thousands of files.
-        return read() if self.blocking else await self._agent.in_thread(read)
+        return read() if self._blocking else await self.agent.in_thread(read)
 
     async def _check_found(
         self, found: Found, table: Mapping[str, Any], defaults: PluginOptions
@@ -363,7 +343,7 @@ class _Loader:
         self, found: Found, table: Mapping[str, Any], options: PluginOptions
     ) -> LoadedPlugin | None:
         """Return the running plugin with its new settings; None if a new one must be built."""
-        held = self._held.get(found.name)
+        held = self._held_by_name.get(found.name)
         if held is None or (held.found.source, held.found.digest) != (found.source, found.digest):
             return None
         if read_options(held.name, table, options, settings=held.setting_names) != held.options:
@@ -380,7 +360,7 @@ class _Loader:
             check_tls_files(found, settings)
             return held if is_same else replace(held, table=table, settings=settings)
         try:
-            await held.child.ask("check_settings", table, blocking=self.blocking)
+            await held.child.ask("check_settings", table, blocking=self._blocking)
         except UnavailableError:
             return None  # its process has ended
         return held if is_same else replace(held, table=table)
@@ -403,11 +383,11 @@ class _Loader:
     ) -> Child:
         from serfd.plugin_host.child.supervisor import Child
 
-        hook_timeout = max(self._config.hook_timeout, options.hook_timeout or 0)
-        load_max = self._config.load_timeout or max(LOAD_TIME, hook_timeout)
-        child = Child(found, table, options, self._agent, self._state_root, self._spawn, load_max)
+        hook_timeout = max(self.config.hook_timeout, options.hook_timeout or 0)
+        load_max = self.config.load_timeout or max(LOAD_TIME, hook_timeout)
+        child = Child(found, table, options, self.agent, self._state_root, self.spawn, load_max)
         self._cleanups_on_failure[found.name].callback(child.discard)
-        await child.prepare(blocking=self.blocking, template=await self._ready_template())
+        await child.prepare(blocking=self._blocking, template=await self._ready_template())
         return child
 
     async def _ready_template(self) -> Template | None:
@@ -417,7 +397,7 @@ class _Loader:
         """
         from serfd.plugin_host.child.template import Template
 
-        if self._spawn is not None or not self._may_fork:
+        if self.spawn is not None or not self._may_fork:
             return None
         if self._template is None:
             with suppress(OSError):  # the plugin's process then fails too, and names the cause
@@ -433,11 +413,11 @@ class _Loader:
     async def _build(self, checked: LoadedPlugin | Prepared | Child) -> LoadedPlugin:
         if isinstance(checked, LoadedPlugin):
             return checked
-        agent = PluginAgent(self._agent, checked.found.name, self._state_root)
+        agent = PluginAgent(self.agent, checked.found.name, self._state_root)
         if not isinstance(checked, Prepared):
             from serfd.plugin_host.child.stand_in import build_in
 
-            return await build_in(checked, agent, blocking=self.blocking)
+            return await build_in(checked, agent, blocking=self._blocking)
         with _naming_outdated_package(checked.found):
             return build(checked, agent)
 

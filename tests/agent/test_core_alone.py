@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.config.settings import Config
 from serfd.plugin_host.host import PluginHost
-from serfd.plugin_host.loader import load
+from serfd.plugin_host.loader import Loader
 from serfd.rpc.server import RpcFactory
 from tests.agent.network import Network
 from tests.rpc.client import OK, Client
@@ -32,7 +32,7 @@ def test_it_serves_join_and_members_and_tells_a_drop_in_of_a_failure(tmp_path):
     assert type(agent) is Agent
     (tmp_path / "notes.py").write_text(DROP_IN)
     config = Config(drop_in_dir=str(tmp_path), own_process=False)
-    [notes] = load(config, agent)
+    [notes] = Loader(config, agent).load()
     host = PluginHost(agent, network, hook_timeout=config.hook_timeout)
     host.attach([notes])
     steps = []

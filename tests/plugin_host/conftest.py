@@ -24,7 +24,7 @@ from serfd.events import (
 from serfd.plugin_host import loader
 from serfd.plugin_host.host import PluginHost
 from serfd.plugin_host.interpreter.guest_loop import GuestLoop
-from serfd.plugin_host.loader import LoadedPlugin, load
+from serfd.plugin_host.loader import LoadedPlugin, Loader
 from serfd.sim.cluster import Cluster
 from serfd.testing.virtual_child import VirtualChild
 from serfd.testing.virtual_machine import VirtualAgent, VirtualMachine
@@ -142,7 +142,9 @@ class Plugins:
             own_process=False,  # `both_modes` adds the other mode
             resync_members=False,  # the test publishes all events itself
         )
-        return load(config, self._agent, held=held, bundled=self.bundled, spawn=self._spawn)
+        return Loader(
+            config, self._agent, held=held, bundled=self.bundled, spawn=self._spawn
+        ).load()
 
     def error(
         self, *names: str, held: Sequence[LoadedPlugin] = (), **tables: dict[str, Any]

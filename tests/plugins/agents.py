@@ -5,7 +5,7 @@ from typing import Any
 
 from serfd.config.settings import Config
 from serfd.hooks import Agent, hookimpl
-from serfd.plugin_host.loader import LoadedPlugin, load
+from serfd.plugin_host.loader import LoadedPlugin, Loader
 from serfd.testing import SerfCluster
 
 
@@ -29,4 +29,4 @@ def agent_in(cluster: SerfCluster, plugin: str = "idle", **table: Any) -> Agent:
 def built(tables: Mapping[str, Any], **options: Any) -> list[LoadedPlugin]:
     """Check the settings and build the plugins, but start none. Raises ConfigError."""
     with SerfCluster(1) as cluster:
-        return load(Config(plugins=dict(tables)), agent_in(cluster)._agent, **options)
+        return Loader(Config(plugins=dict(tables)), agent_in(cluster)._agent, **options).load()

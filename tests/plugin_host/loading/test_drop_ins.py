@@ -10,7 +10,7 @@ import pytest
 from serfd.base.errors import ConfigError
 from serfd.config.load import load as load_config
 from serfd.config.settings import Config
-from serfd.plugin_host.loader import load, load_again, prepare_all, without_waiting
+from serfd.plugin_host.loader import Loader, prepare_all, without_waiting
 from serfd.plugin_host.loading import drop_ins
 from tests.systemd.units import documented
 
@@ -33,7 +33,7 @@ class Folder:
     def load(self, held=(), **tables):
         refusals = []
         config = Config(drop_in_dir=str(self.path), plugins=tables, own_process=False)
-        loaded = load(config, self._agent, held=held, refused=refusals.append)
+        loaded = Loader(config, self._agent, held=held, refused=refusals.append).load()
         self.refused = {each.name: each.why for each in refusals}
         return loaded
 
@@ -231,7 +231,7 @@ def test_a_reload_examines_each_file_once_and_in_a_thread(folder, agent, monkeyp
 
     monkeypatch.setattr(os, "lstat", counted)
     config = Config(drop_in_dir=str(folder.path), own_process=False)
-    assert len(without_waiting(load_again(config, agent, held=()))) == 1
+    assert len(without_waiting(Loader(config, agent).load_again())) == 1
     assert (examined.keys() >= set(files), set(examined.values())) == (True, {1})
     assert threading.current_thread() not in threads
 
@@ -240,7 +240,7 @@ def test_without_the_setting_nothing_new_runs_and_the_files_are_named(folder, ag
     folder.drop("a.py")
     folder.drop("b.py")
     config = Config(plugin_dirs=[str(folder.path)], plugins={"a": {}}, own_process=False)
-    assert [each.name for each in load(config, agent)] == ["a"]
+    assert [each.name for each in Loader(config, agent).load()] == ["a"]
     [warning] = drop_ins.files_without_table(config, [str(folder.path.parent)])
     assert "add [plugins.b]" in warning
     first, _ = drop_ins.files_without_table(Config(), [str(folder.path.parent)])
@@ -260,7 +260,7 @@ def test_a_relative_directory_is_beside_the_file_even_if_it_is_missing(tmp_path)
 )
 def test_a_table_whose_file_is_not_looked_for_gets_the_next_step(agent, table, step):
     with pytest.raises(ConfigError, match=step):
-        load(Config(plugins={"greeter": table}), agent)
+        Loader(Config(plugins={"greeter": table}), agent).load()
 
 
 @pytest.mark.parametrize(
