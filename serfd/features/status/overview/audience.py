@@ -37,7 +37,8 @@ class Audience:
         living, down, left, _ = survey.attendance()
         self._owing = self._chosen & {*living, *down, *self._choice.nodes}
         """The chosen members that count even if they leave."""
-        self._undecided = living - self._chosen
+        self._undecided = living.intersection(self._choice.nodes or living) - self._chosen
+        """These may have other tags than the list says. A choice by name takes no other member."""
         self._untagged = set() if self._choice.nodes else left.keys() - tags.keys()
         """This node knows only that these have left. One that is restarting may be chosen."""
 

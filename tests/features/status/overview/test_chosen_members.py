@@ -47,6 +47,14 @@ def test_a_dead_member_matters_only_if_it_is_chosen(site):
         assert (wait.result, wait.states["n3"]) == ("unknown", "down")
 
 
+def test_a_silent_member_that_is_not_named_delays_no_result(site):
+    client = site()
+    with client.cluster.simulation.cut({"n1", "n2"}, {"n3"}):
+        wait = client.wait(nodes=["n2"])
+    assert (wait.result, wait.states) == ("succeeded", {"n2": "handled"})
+    assert wait.seconds < 1
+
+
 def test_a_member_that_left_long_ago_counts_only_if_it_is_named(site):
     client = site()
     client.cluster.leave("n3")
@@ -71,11 +79,12 @@ def test_a_chosen_member_that_leaves_without_a_report_is_no_success(site):
     assert (wait.finish().result, wait.detail("n3")) == ("unknown", "it has left")
 
 
-def test_a_member_counts_whose_new_tag_the_sender_has_yet_to_hear_of(site, hooks):
+@pytest.mark.parametrize("nodes", [None, ["n1", "n3"]])
+def test_a_member_counts_whose_new_tag_the_sender_has_yet_to_hear_of(site, hooks, nodes):
     client = site()
     hooks.broken = {"n3"}
     client.cluster.simulation.update_tags("n3", {"role": "db"})
-    wait = client.wait(tags={"role": "db"})
+    wait = client.wait(nodes=nodes, tags={"role": "db"})
     assert (wait.result, wait.states) == ("failed", {"n1": "handled", "n3": "failed"})
 
 
