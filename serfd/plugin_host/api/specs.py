@@ -107,7 +107,7 @@ def user_event(event: UserEvent, agent: Agent, settings: Any) -> Awaitable[None]
 
 @hookspec
 def events_lost(count: int, agent: Agent, settings: Any) -> Awaitable[None] | None:
-    """`count` user events were dropped, because this plugin's mailbox was full."""
+    """`count` user events were lost, to this plugin's full mailbox or in a long outage."""
 
 
 @hookspec
