@@ -9,7 +9,7 @@ import ctypes
 import gc
 from typing import Any
 
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 TRIM_INTERVAL = 60.0
 """The most seconds between two returns of free pages. Each takes less than a millisecond."""

@@ -12,7 +12,7 @@ They attach to it through subclasses, so the core names none of them:
     failover/      resources that one member holds at a time: elections, leases, moves
     status/        the cluster's problems, for operators and for alerts; `serfctl doctor`
     toolkit/       what plugins share, such as generated files
-    member_names, waiters: small parts that several of these use
+    member_names   a small part that several of these use
 
 Each package's docstring has its tour. `toolkit/` and most of `failover/` run inside plugins.
 

@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.plugin_host.interpreter.guest_loop import GuestLoop
 from serfd.plugin_host.interpreter.plugin_tasks import _StartedTask
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 from serfd.testing.thread_limit import SIMULATED_THREAD
 
 PATIENCE = 1.0

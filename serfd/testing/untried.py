@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred
 from serfd.plugin_host.api.core_agent import TimedCall
 from serfd.plugin_host.api.subscriptions import Caller, End, Step, Subscriptions
 from serfd.plugin_host.hook_caller import HookCaller
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 from serfd.testing.cluster import SerfCluster
 from serfd.testing.nodes import HOST
 from serfd.testing.virtual_child import as_built

@@ -19,7 +19,7 @@ from serfd.agent.outages.rules import vanished_services
 from serfd.agent.running_node import RunningNode
 from serfd.base.bounded import BoundedMap
 from serfd.base.problems import ProblemSet, Retraction
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 INSTALLED_MAX = 256
 """Services that plugins may expect at a time; one more pushes out the oldest."""

@@ -21,7 +21,7 @@ from serfd.agent.view.failing_services import add_count
 from serfd.agent.view.watches import Watch, Watches
 from serfd.config.instance_fields import declared_fields
 from serfd.events import SERVICES_TAG, Instance, Member, ServiceChange, ServiceEvent, Status
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 QUIET_TIME = 1.0
 """Seconds without a further failure before the instances of failed members are reported."""

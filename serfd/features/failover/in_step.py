@@ -35,7 +35,7 @@ from serfd.plugin_host.api.retries import pause_after
 from serfd.plugin_host.delivery.log_readers import is_read
 from serfd.plugin_host.hook_calls import RetryLater, names_text
 from serfd.plugin_host.loading.signatures import signature_of
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 NAME_MAX = 128
 """Bytes of the name of what is kept in step, which travels in questions to the holder."""

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from serfd.base.limits import Bucket
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 ANNOUNCEMENT_RATE = 10.0
 ANNOUNCEMENT_BURST = 5.0

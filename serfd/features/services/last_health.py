@@ -17,9 +17,9 @@ from twisted.internet.defer import Deferred
 from serfd.agent.running_node import RunningNode
 from serfd.features.services.checks.verdict import Health
 from serfd.features.services.definitions import NODE
-from serfd.system.net.timer import Timer
 from serfd.system.storage.outdated_files import set_aside
 from serfd.system.subprocesses.pid_file import boot_id
+from serfd.system.timer import Timer
 
 T = TypeVar("T")
 

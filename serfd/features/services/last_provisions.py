@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, succeed
 from serfd.agent.running_node import RunningNode
 from serfd.features.services.last_health import STOP_TIME_MAX, LastResults
 from serfd.features.services.provisions import ProvidedInstance, Provisions
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 FILE = "last-instances.json"
 

@@ -18,7 +18,7 @@ from serfd.features.services.definitions import NODE
 from serfd.features.services.maintenance import Maintenance
 from serfd.features.services.returns import Returns
 from serfd.features.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Withdrawal
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 
 class _UnattendedSince(NamedTuple):

@@ -12,7 +12,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from serfd.features.waiters import Waiters
+from serfd.system.waiters import Waiters
 
 
 @dataclass(eq=False, slots=True, kw_only=True)

@@ -20,9 +20,9 @@ from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.events import Member, Service
 from serfd.features.toolkit.run_progress import RunProgress, service_names
-from serfd.features.waiters import Waiters
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
+from serfd.system.waiters import Waiters
 
 WAIT = Seconds(0.5)
 """By default, a run begins when nothing has changed for this long."""

@@ -12,8 +12,8 @@ from msgspec import Struct
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
-from serfd.features.waiters import Waiters
 from serfd.system.net.wakeup import Wakeup
+from serfd.system.waiters import Waiters
 
 
 class Sharer(NamedTuple):

@@ -23,9 +23,9 @@ from serfd.features.toolkit.file_digest import BLANK, digests_in
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.system.http.exchange import Url, tls_context
 from serfd.system.http.fetch import Request, fetch
-from serfd.system.net.timer import Timer
 from serfd.system.subprocesses.command import Command, argv_of
 from serfd.system.subprocesses.process import as_one_line, last_lines
+from serfd.system.timer import Timer
 
 if TYPE_CHECKING:
     from ssl import SSLContext

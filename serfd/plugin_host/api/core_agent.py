@@ -45,9 +45,9 @@ from serfd.system.http.messages import HttpAnswer, HttpRequest
 from serfd.system.logs.formats import level_number
 from serfd.system.net.ports import OpenPort, Received
 from serfd.system.net.threads import pool_of
-from serfd.system.net.timer import Timer
 from serfd.system.subprocesses.process import ProcessResult, inherited_environment
 from serfd.system.telemetry.process_figures import measure_process
+from serfd.system.timer import Timer
 
 if TYPE_CHECKING:
     from serfd.agent.agent import Agent

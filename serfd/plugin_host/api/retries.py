@@ -8,7 +8,7 @@ from inspect import isawaitable
 from serfd.base.limits import Backoff
 from serfd.plugin_host.api.subscriptions import Failures
 from serfd.plugin_host.hook_calls import RetryLater
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 RETRY = Backoff(first=1.0, longest=30.0)
 """Seconds until a function that has failed is called again."""

@@ -24,8 +24,8 @@ from serfd.plugin_host.child.replica import MemberFeed, Update
 from serfd.plugin_host.child.template import Template
 from serfd.plugin_host.loading.finding import Found, PluginFile
 from serfd.plugin_host.loading.options import PluginOptions
-from serfd.system.net.timer import Timer
 from serfd.system.storage import queued_output
+from serfd.system.timer import Timer
 
 STUCK = 5.0
 """Seconds after which a step of loading is logged as slow."""

@@ -50,7 +50,7 @@ from serfd.plugin_host.hook_calls import (
     hook_of,
 )
 from serfd.plugin_host.loading.building import LoadedPlugin
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 if TYPE_CHECKING:  # imported only by a daemon that has such plugins
     from serfd.plugin_host.child.caller import ChildCaller

@@ -8,7 +8,7 @@ import logging
 
 from twisted.internet.interfaces import IReactorTime
 
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 HOLD_UP_MAX = 60.0
 """Seconds for which a hook may postpone an event with `RetryLater` before that is a problem."""

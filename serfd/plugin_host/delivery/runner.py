@@ -27,8 +27,8 @@ from serfd.plugin_host.delivery.script_link import ScriptLink
 from serfd.plugin_host.hook_caller import HookCaller, Runtime
 from serfd.plugin_host.hook_calls import START, STOP, HookCall, HookResult, Outcome, Tally
 from serfd.plugin_host.loading.building import LoadedPlugin
-from serfd.system.net.timer import Timer
 from serfd.system.net.wakeup import Wakeup
+from serfd.system.timer import Timer
 
 if TYPE_CHECKING:  # imported only by a daemon that has such plugins
     from serfd.plugin_host.child.caller import ChildCaller

@@ -20,10 +20,10 @@ from serfd.base.errors import SerfdError
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.plugin_host.durable.journal_file import Content, Entries, FateOf, JournalFile, Mark, Row
 from serfd.protocol.formats import unknown_in_file
-from serfd.system.net.timer import Timer
 from serfd.system.storage.full_disk import unwritten
 from serfd.system.storage.open_files import LOOK_INTERVAL
 from serfd.system.storage.writer import InThread, Writer
+from serfd.system.timer import Timer
 
 FILE = "mailbox.sqlite"
 """The name of the journal's file in the plugin's `state_dir`."""

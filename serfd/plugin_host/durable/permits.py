@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from serfd.base.limits import Bucket
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 SYNCS_RATE = 10.0
 SYNCS_BURST = 20.0

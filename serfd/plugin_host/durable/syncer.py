@@ -17,10 +17,10 @@ from twisted.internet.interfaces import IReactorTime
 
 from serfd.base.problems import NodeProblem, ProblemSet, Report
 from serfd.plugin_host.durable.journal import SqliteJournal
-from serfd.system.net.timer import Timer
 from serfd.system.storage.full_disk import due_to_disk
 from serfd.system.storage.snapshot_file import SnapshotFile
 from serfd.system.storage.writer import InThread, Writer
+from serfd.system.timer import Timer
 
 SYNC_WITHIN = 1.0
 """Seconds from a change of a mailbox until its sync begins, unless an earlier sync still runs."""

@@ -19,7 +19,7 @@ from serfd.agent.outages.rules import MEETING_TIME
 from serfd.events import Member, MemberEvent, MemberEventKind
 from serfd.plugin_host.once.ledger import PAUSE, Poll
 from serfd.plugin_host.once.poller import Poller
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 
 @dataclass(eq=False, repr=False)

@@ -13,7 +13,7 @@ from serfd.agent.agent import Agent
 from serfd.plugin_host.delivery.logbook import SUPERSEDED, Logbook
 from serfd.plugin_host.once.ledger import PAUSE, Ledger
 from serfd.plugin_host.once.poller import TOLD_MAX, Poller
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 ROUNDS_MAX = 10
 """A member asks at most this often after a join, and doubles the pause each time. A newer

@@ -17,7 +17,7 @@ from serfd.agent.agent import Agent
 from serfd.plugin_host.once.change_history import Item
 from serfd.plugin_host.once.ledger import PAUSE, Ledger
 from serfd.plugin_host.once.messages import NUMBER_MAX
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 FOLDER = "once.d"
 """The folder in `state_dir` that has one such file per plugin. No plugin can have this name."""

@@ -21,7 +21,7 @@ from serfd.plugin_host.resync.record_file import Entry, Gone, RecordFile, Row
 from serfd.protocol.serf.members import tags_of
 from serfd.protocol.wire.gomsgpack import as_bytes
 from serfd.protocol.wire.serf_messages import encode_tags
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 WRITE_DELAY = 1.0
 """Seconds from a change for which no call waits to its write."""

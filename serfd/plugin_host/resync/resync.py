@@ -44,7 +44,7 @@ from serfd.plugin_host.resync.record import STATES_MAX, HeldState, Place, Resync
 from serfd.plugin_host.resync.repeats import Repeats
 from serfd.plugin_host.resync.scripts import Scripts
 from serfd.plugin_host.resync.unreaped import MissedReaps
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 JOIN = MemberEventKind.JOIN
 LEAVE = MemberEventKind.LEAVE

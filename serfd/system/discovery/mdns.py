@@ -25,7 +25,7 @@ from serfd.system.discovery.sockets import (
     outgoing_interface,
     system_chooses_another,
 )
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 POLL_INTERVAL = 60.0
 """Seconds from one question to the next."""

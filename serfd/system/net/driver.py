@@ -39,11 +39,11 @@ from serfd.protocol.effects import (
 )
 from serfd.protocol.serf.node import Node
 from serfd.system.net.alarm import Alarm, Clock
-from serfd.system.net.timer import Timer
 from serfd.system.net.transport import ConnectFactory, StreamProtocol
 from serfd.system.net.wall_clock import WallClock
 from serfd.system.storage.queued_output import BATCH
 from serfd.system.storage.snapshot_file import SnapshotFile
+from serfd.system.timer import Timer
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 
 class Wakeup:

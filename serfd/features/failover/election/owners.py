@@ -32,7 +32,7 @@ from serfd.features.failover.leases.lease import Lease
 from serfd.features.failover.operations.inheritances import Inheritance, Inheritances
 from serfd.features.failover.protocol.terms import ALLOWANCE, TERM
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 RESERVATION_TIME = 1.5
 """Seconds after a reload for which a lease stays reserved for the new `Owners` to take it."""

@@ -22,11 +22,11 @@ from serfd.features.failover.leases.lease import Lease
 from serfd.features.failover.leases.lease_problems import GRACE, subject_of
 from serfd.features.failover.protocol.holder_state import HolderState
 from serfd.features.failover.protocol.terms import ALLOWANCE, TERM
-from serfd.features.waiters import Waiters
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.system.net.timer import Timer
 from serfd.system.subprocesses.command import Command
 from serfd.system.subprocesses.process import KILL_AFTER
+from serfd.system.timer import Timer
+from serfd.system.waiters import Waiters
 
 RETRY_MAX = 60.0
 """The longest pause between two attempts to take or release a resource, in seconds."""

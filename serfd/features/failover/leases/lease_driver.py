@@ -22,7 +22,7 @@ from serfd.features.failover.protocol.session import Session
 from serfd.features.failover.protocol.terms import RENEWALS, Phase
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.protocol.wire.ballots import Ballot, Vote
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 
 class _LeasesAtRest(dict["LeaseDriver", None]):

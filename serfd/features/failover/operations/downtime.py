@@ -17,7 +17,7 @@ from serfd.base.problems import NodeProblem, ProblemSet, printable
 from serfd.events import Status
 from serfd.features.failover.operations.questions import Ask, Survey
 from serfd.features.failover.operations.reports import HELD, RELEASED, Report
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.agent.agent import Agent

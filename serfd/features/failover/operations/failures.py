@@ -19,7 +19,7 @@ from serfd.events import Status
 from serfd.features.failover.operations.downtime import KEEPERS_MAX
 from serfd.features.failover.operations.questions import Ask, Survey
 from serfd.features.failover.operations.reports import FAILS, Report
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.agent.agent import Agent

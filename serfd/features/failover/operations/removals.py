@@ -13,7 +13,7 @@ from serfd.base.errors import CommandError
 from serfd.events import UNFIT
 from serfd.features.failover.operations.downtime import RELOAD
 from serfd.features.failover.operations.reports import DRAINED, Report
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.agent.agent import Agent

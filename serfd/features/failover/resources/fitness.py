@@ -18,7 +18,7 @@ from serfd.features.failover.leases.lease_problems import subject_of
 from serfd.features.failover.protocol.terms import View
 from serfd.features.services.checks.verdict import Health
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 GIVE_UP_AFTER = 60.0
 """Seconds for which a holder may fail if `give_up_after` is not set."""

@@ -31,10 +31,10 @@ from serfd.features.failover.resources.scores import Scores
 from serfd.features.failover.resources.settings import ResourceSettings, common_resource_settings
 from serfd.features.failover.resources.splits import Splits
 from serfd.features.failover.resources.supervision import Supervision, Unit
-from serfd.features.waiters import Waiters
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.system.net.timer import Timer
 from serfd.system.subprocesses.command import Command
+from serfd.system.timer import Timer
+from serfd.system.waiters import Waiters
 
 LEADER_GRACE = 1.0
 """Seconds for which the resource named in `follows` may be missing, as during a start or reload,

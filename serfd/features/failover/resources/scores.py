@@ -28,9 +28,9 @@ from serfd.features.failover.holding.commands import HolderError, command_output
 from serfd.features.failover.leases.lease import Lease
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.protocol.wire.ballots import Role
-from serfd.system.net.timer import Timer
 from serfd.system.net.wakeup import Wakeup
 from serfd.system.subprocesses.command import Command
+from serfd.system.timer import Timer
 
 ASK_INTERVAL = 0.2
 """Seconds after which a question is sent again."""

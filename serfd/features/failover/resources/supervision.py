@@ -20,8 +20,8 @@ from serfd.features.failover.operations.reports import FAILS, UNTESTED, WORKS
 from serfd.features.failover.protocol.holder_state import RETRY_MIN
 from serfd.features.failover.resources.unit_watch import UnitState
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.system.net.timer import Timer
 from serfd.system.subprocesses.command import Command
+from serfd.system.timer import Timer
 
 INTERVAL = 10.0
 """Seconds between two tests of a resource that is held."""

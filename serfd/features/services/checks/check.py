@@ -23,7 +23,6 @@ from serfd.features.services.checks.plan import (
     request_of,
 )
 from serfd.features.services.checks.verdict import Finding, Health, one_line
-from serfd.features.waiters import Waiters
 from serfd.protocol.serf.patterns import matcher
 from serfd.system.http.exchange import tls_context
 from serfd.system.http.fetch import Request, fetch
@@ -31,6 +30,7 @@ from serfd.system.http.response import Response
 from serfd.system.net.dial import AnyStream, connected, dial
 from serfd.system.subprocesses.command import argv_of
 from serfd.system.subprocesses.process import ProcessResult
+from serfd.system.waiters import Waiters
 
 if TYPE_CHECKING:
     from ssl import SSLContext

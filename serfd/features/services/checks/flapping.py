@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.features.services.checks.check import CheckOwner
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 FALLS = 3
 FALLS_TIME = 600.0

@@ -14,9 +14,9 @@ from twisted.internet.defer import Deferred
 
 from serfd.features.services.checks.check import CheckOwner
 from serfd.features.services.checks.verdict import Finding, Health
-from serfd.system.net.timer import Timer
 from serfd.system.storage.state_file import StateFile
 from serfd.system.subprocesses.pid_file import boot_id
+from serfd.system.timer import Timer
 
 SAVE_DELAY = 1.0
 """Seconds until a report that changes no status is stored."""

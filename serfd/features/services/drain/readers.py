@@ -20,7 +20,7 @@ from serfd.features.services.drain.drain_state import MEMBER_LIST
 from serfd.features.services.drain.rounds import RENEWAL
 from serfd.features.services.node_health import MAINTENANCE
 from serfd.protocol.wire.drain_messages import READS_ALL, Apply, Outcome, Progress, encode_trailer
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 REQUESTS_MAX = 1024
 """The most drain requests that this node works on at a time; further requests stay pending."""

@@ -21,7 +21,7 @@ from serfd.base.problems import NodeProblem, ProblemSlot, unheld_resource
 from serfd.base.text import cut
 from serfd.events import Trust
 from serfd.features.status.problem_feed.member_problems import PASSING_TIME, delay_of
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.protocol.serf.problem_signs import ProblemSigns

@@ -26,7 +26,7 @@ from serfd.features.status.problem_feed.member_problems import (
     MemberProblems,
     delay_of,
 )
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.protocol.serf.problem_signs import ProblemSigns

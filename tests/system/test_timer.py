@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from serfd.hooks import hookimpl
-from serfd.system.net.timer import Timer
+from serfd.system.timer import Timer
 
 
 @pytest.fixture
