@@ -169,6 +169,39 @@ def test_a_change_that_has_waited_behind_another_keeps_its_time(load, receiver):
 
 
 @pytest.mark.parametrize("once", [False, True])
+@pytest.mark.parametrize("change", ["member-failed", "service-changed"])
+def test_a_change_that_is_combined_with_older_ones_waits_as_long_and_is_not_backdated(
+    load, receiver, once, change
+):
+    def fail(name):
+        if change == "member-failed":
+            cluster.fail(name)
+        else:
+            cluster.set_service(name, "web", "critical")
+
+    cluster = load(5, ["member-leave", change], once=once)
+    cluster.unload("webhook", on=cluster.names[1:])
+    for name in ("n4", "n5"):
+        cluster.set_service(name, "web", port=80)
+    cluster.run(40)
+    receiver.posts()
+    receiver.refuses, receiver.refusal = lambda post: True, (503, {})
+    with cluster.errors_allowed():
+        cluster.leave("n3")  # the next two changes wait behind this one
+        cluster.run(20)
+        fail("n4")
+        cluster.run(480)
+        alive_at = cluster.plugin("webhook")._agent.wall_clock()
+        fail("n5")
+        cluster.run(300)
+    receiver.refuses = lambda post: False
+    cluster.run(90)
+    (post,) = receiver.posts()
+    assert post["members"][-1]["name"] == "n5"
+    assert datetime.fromisoformat(post["time"]).timestamp() >= alive_at
+
+
+@pytest.mark.parametrize("once", [False, True])
 def test_a_proxy_that_was_cut_off_too_gets_no_false_failures_afterwards(load, receiver, once):
     cluster = load(3, ["member-failed"], once=once)
     cluster.unload("webhook", on=["n2", "n3"])
