@@ -49,6 +49,17 @@ def test_the_holder_goes_on_and_also_starts_again_after_a_reload(serf_cluster):
     assert programs.running == {"db@n1", "ip@n1"}
 
 
+def test_the_holder_goes_on_while_both_standbys_reboot(serf_cluster):
+    cluster, programs = three(serf_cluster)
+    for name in ("n2", "n3"):
+        cluster.stop(name)
+    cluster.run(60)
+    for name in ("n2", "n3"):
+        cluster.restart(name)
+    cluster.run(60)
+    assert (programs.running, programs.story()) == ({"db@n1"}, "")
+
+
 def test_the_last_of_three_takes_over_once_the_dead_are_removed(serf_cluster):
     cluster, programs = three(serf_cluster)
     for name in ("n1", "n2"):

@@ -238,6 +238,21 @@ def test_a_working_database_stays_although_an_unrelated_check_is_critical(serf_c
     assert (programs.running, programs.story()) == ({"ip@n1"}, "")
 
 
+@either_way
+def test_a_check_that_passes_only_on_the_holder_prevents_no_move(serf_cluster, voting):
+    cluster, programs = checked(serf_cluster, **voting)
+    report(cluster, "critical", "n2", "n3")
+    moved = agent(cluster, "n1").resources.move("ip", "n2")
+    cluster.run(3)
+    assert (moved.result.holder, programs.story()) == ("n2", "-ip@n1 +ip@n2")
+    report(cluster, "critical", "n1")
+    report(cluster, "passing", "n2")
+    cluster.run(90)
+    report(cluster, "critical", "n2")  # now all are
+    cluster.run(90)
+    assert programs.story() == ""
+
+
 def test_a_healthy_member_is_proposed_only_while_it_has_the_table(serf_cluster):
     def advice():
         return [each for each in programs.problems("owner", "n1") if "is healthy" in each]
