@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
-from twisted.internet.interfaces import IDelayedCall
 
 from serfd.base.metrics import Metrics
 from serfd.base.problems import ProblemSlot
@@ -21,6 +20,7 @@ from serfd.system.storage.atomic_file import sync_directory
 from serfd.system.storage.full_disk import unwritten
 from serfd.system.storage.line_file import LineFile, reason
 from serfd.system.storage.writer import RETRY_AFTER, InThread, Writer
+from serfd.system.timer import Timer
 
 FLUSH_WITHIN = 0.1
 """Seconds until an appended line is written."""
@@ -61,7 +61,7 @@ class SnapshotFile:
         self._is_sync_failing = False
         self.fault_changed: Callable[..., None] = lambda **_: None
         """Is told whether the file `is_failing`, before those who wait for a write go on."""
-        self._flush_call: IDelayedCall | None = None
+        self._flush_timer = Timer(reactor, self._appender.write_soon)
         self.problem = ProblemSlot()
         """Holds a problem from a failed write until everything has been written."""
         self.errors = 0
@@ -84,8 +84,7 @@ class SnapshotFile:
             self._replacement += data
         if not self._awaits_replacement:
             self._unwritten += data
-            if self._flush_call is None:
-                self._flush_call = self._reactor.callLater(FLUSH_WITHIN, self._flush_due)
+            self._flush_timer.set_within(FLUSH_WITHIN)
 
     def flush(self, *, sync: bool = False) -> Deferred[str]:
         """Write waiting lines now; fires when that is done, has failed or hangs.
@@ -95,7 +94,7 @@ class SnapshotFile:
         """
         if self._is_closed:
             return succeed("")
-        self._cancel_flush()
+        self._flush_timer.cancel()
         self._must_sync |= sync
         replaced = self._replacer.answered() if self._awaits_replacement else succeed("")
         return replaced.addCallback(lambda _: self._appender.answered())
@@ -154,7 +153,7 @@ class SnapshotFile:
         if self._is_closed:
             return succeed(None)
         self._is_closed = self._must_sync = True
-        self._cancel_flush()
+        self._flush_timer.cancel()
         self._appender.stop()
         self._replacer.stop()
         return Deferred.fromCoroutine(self._close())
@@ -171,15 +170,6 @@ class SnapshotFile:
             await self._in_thread(self._file.close)
 
     # Appending.
-
-    def _cancel_flush(self) -> None:
-        if self._flush_call is not None:
-            self._flush_call.cancel()
-            self._flush_call = None
-
-    def _flush_due(self) -> None:
-        self._flush_call = None
-        self._appender.write_soon()
 
     async def _append(self) -> str:
         """Append the waiting lines; return why that has failed, or an empty string."""

@@ -8,7 +8,6 @@ import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -22,6 +21,7 @@ from serfd.system.storage.atomic_file import write_atomically
 from serfd.system.storage.full_disk import failure_of, unwritten
 from serfd.system.storage.open_files import LOOK_INTERVAL
 from serfd.system.storage.writer import Writer
+from serfd.system.timer import Timer
 
 T = TypeVar("T")
 
@@ -65,14 +65,15 @@ class StateFile:
         self._path = path
         self._current = current
         self._in_thread = in_thread
-        self._clock = clock
         self._writer = Writer(self._write_current, self._report, clock, retry=RETRY)
         self._unknown = Unknowns()
         self._unknown_top_level = Unknowns()
         self._unwritable: NodeProblem | None = None
         self._set_aside: NodeProblem | None = None
-        self._timers: list[Any] | None = []
-        """None once `stop` has been called."""
+        self._aside: Path
+        """What the file is renamed to if it is unreadable."""
+        self._expiry = Timer(clock, self._forget_unknown)
+        self._next_look = Timer(clock, self._look_for_aside)
         self.problem = ProblemSlot()
         """Holds a problem while the file is unwritable, set aside as unreadable, or partly
         unknown."""
@@ -101,8 +102,8 @@ class StateFile:
         """After `delay` seconds, discard the parts of the file that this release cannot read."""
         if delay <= 0:
             self._forget_unknown()
-        elif self._unknown or self._unknown_top_level:
-            self._later(delay, self._forget_unknown)
+        elif (self._unknown or self._unknown_top_level) and not self._writer.is_stopped:
+            self._expiry.set_within(delay)
 
     def save(self) -> Deferred[str]:
         """Write the current value; fires with "" on success, else with the error, which is logged.
@@ -136,24 +137,22 @@ class StateFile:
 
         No retry follows, because the next daemon or plugin may already be using the file.
         """
-        calls, self._timers = self._timers or [], None
-        for call in calls:
-            if call.active():
-                call.cancel()
+        self._expiry.cancel()
+        self._next_look.cancel()
         return self._writer.finish().addCallback(self._with_path)
 
     def _load(self, parse: Callable[[Any, Unknowns], T]) -> T | None:
         if self._path is None:
             return None
         found = None
-        aside = self._path.with_suffix(".unreadable")
+        self._aside = aside = self._path.with_suffix(".unreadable")
         try:
             found = self._parsed(parse)
         except (OSError, ValueError) as error:
             _log.error("Cannot read %s, keeping it as %s: %s", self._path, aside.name, error)
             with suppress(OSError):
                 self._path.replace(aside)
-        self._report_set_aside(aside, os.path.exists(aside))
+        self._report_set_aside(os.path.exists(aside))
         return found
 
     def _parsed(self, parse: Callable[[Any, Unknowns], T]) -> T | None:
@@ -178,24 +177,21 @@ class StateFile:
         self._update_problem()
         return found
 
-    def _report_set_aside(self, aside: Path, is_there: object) -> None:
-        """List the renamed, unreadable file `aside` as a problem, until somebody deletes it."""
+    def _report_set_aside(self, is_there: object) -> None:
+        """List the renamed, unreadable file as a problem, until somebody deletes it."""
+        aside = self._aside
         self._set_aside = None
         if is_there:
             cause = f"{self._path} could not be read, and was set aside as {aside.name}"
             remedy = f"the log says why; restore what you need from {aside}, and delete it"
             self._set_aside = NodeProblem("format", cause, remedy, "warning", (), str(self._path))
-            self._later(LOOK_INTERVAL, partial(self._look_for, aside))
+            if not self._writer.is_stopped:
+                self._next_look.set(LOOK_INTERVAL)
         self._update_problem()
 
-    def _look_for(self, aside: Path) -> None:
-        looked = self._in_thread(os.path.exists, aside).addErrback(lambda _: True)
-        _ = looked.addCallback(partial(self._report_set_aside, aside))
-
-    def _later(self, delay: float, function: Callable[[], None]) -> None:
-        if self._timers is not None:
-            pending = [call for call in self._timers if call.active()]
-            self._timers = [*pending, self._clock.callLater(delay, function)]
+    def _look_for_aside(self) -> None:
+        looked = self._in_thread(os.path.exists, self._aside).addErrback(lambda _: True)
+        _ = looked.addCallback(self._report_set_aside)
 
     def _forget_unknown(self) -> None:
         self._unknown.forget()

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from serfd.system.storage.disk_deadline import DiskDeadline
 from serfd.system.storage.wait_budget import WaitBudget
+from serfd.system.timer import Timer
 
 RETRY_AFTER = 30.0
 """Seconds between two attempts to write the snapshot or the keyring, while that fails."""
@@ -43,7 +44,7 @@ class Writer:
     """The seconds after which a failed write is repeated."""
 
     def __post_init__(self) -> None:
-        self._retry_call: Any = None
+        self._retry_timer = Timer(self._clock, self.write_now)
         self.is_stopped = False
         """Whether `stop` or `finish` has been called."""
         self._needs_write = False
@@ -56,12 +57,12 @@ class Writer:
 
     def write_soon(self) -> None:
         """Write the file now, unless a write has failed and its retry is already scheduled."""
-        if self._retry_call is None:
+        if not self._retry_timer.is_set:
             self.write_now()
 
     def write_now(self) -> None:
         """Write the file now, or right after the write that is in progress."""
-        self._cancel_retry()
+        self._retry_timer.cancel()
         self._needs_write = True
         if not self._is_writing:
             _ = Deferred.fromCoroutine(self._write_while_needed())
@@ -95,12 +96,12 @@ class Writer:
         self.failure = failure
         self._report(failure)
         if failure and not (self._needs_write or self.is_stopped):
-            self._retry_call = self._clock.callLater(self.retry, self.write_now)
+            self._retry_timer.set_within(self.retry)
 
     def stop(self) -> None:
         """Stop retrying failed writes of the file."""
         self.is_stopped = True
-        self._cancel_retry()
+        self._retry_timer.cancel()
 
     def finish(self) -> Deferred[str]:
         """Stop retrying, and write the file once more if a write is under way or has failed.
@@ -109,11 +110,6 @@ class Writer:
         """
         self.stop()
         return self.written() if self._is_writing or self.failure else succeed("")
-
-    def _cancel_retry(self) -> None:
-        retry, self._retry_call = self._retry_call, None
-        if retry is not None and retry.active():
-            retry.cancel()
 
     async def _write_while_needed(self) -> None:
         self._is_writing = True
