@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from twisted.internet.defer import Deferred
 
 from serfd.system.net.threads import for_a_thread
+from serfd.system.waiters import Waiters
 
 
 class Account(NamedTuple):
@@ -43,14 +44,12 @@ class Accounts:
     _read: Callable[[int], Account] = read_account
 
     def __post_init__(self) -> None:
-        self._waiting: dict[int, set[Deferred[Account]]] = {}
+        self._waiting: dict[int, Waiters[Account]] = {}
 
     def look_up(self, uid: int) -> Deferred[Account]:
         """Return a user's account. It has no name and no groups if the lookup fails."""
         is_first = uid not in self._waiting
-        waiting = self._waiting.setdefault(uid, set())
-        answer: Deferred[Account] = Deferred(waiting.discard)
-        waiting.add(answer)
+        answer = self._waiting.setdefault(uid, Waiters()).wait()
         if is_first:
             result, work = for_a_thread(self._reactor, lambda: self._read(uid))
             try:
@@ -61,5 +60,4 @@ class Accounts:
         return answer
 
     def _found(self, account: Account, uid: int) -> None:
-        for answer in self._waiting.pop(uid):
-            answer.callback(account)
+        self._waiting.pop(uid).fire(account)

@@ -18,6 +18,7 @@ from serfd.rpc.messages import PackedMembers
 from serfd.rpc.records import Subscriptions
 from serfd.rpc.rights import Rules
 from serfd.system.logs.ring import LogRing
+from serfd.system.waiters import Waiters
 
 log = logging.getLogger("serfd.agent.ipc")
 
@@ -61,7 +62,7 @@ class Clients:
         self._log_complaint = LimitedLog(log, burst=LOG_BURST)
         self._members: PackedMembers | None = None
         self._members_version = 0
-        self._all_gone: Deferred[None] | None = None
+        self._all_gone: Waiters[None] = Waiters()
 
     def apply(self, rules: Rules) -> None:
         """Use these rules from now on, also for the clients that are connected."""
@@ -84,15 +85,12 @@ class Clients:
     def forget(self, connection: Connection) -> None:
         """Remove a client that is gone or about to be."""
         self.connections.pop(connection, None)
-        if not self.connections and self._all_gone is not None and not self._all_gone.called:
-            self._all_gone.callback(None)
+        if not self.connections:
+            self._all_gone.fire(None)
 
     def all_gone(self) -> "Deferred[None]":
-        """Return a Deferred that fires when no client is left. To be called once."""
-        self._all_gone = Deferred()
-        if not self.connections:
-            self._all_gone.callback(None)
-        return self._all_gone
+        """Return a Deferred that fires when no client is left."""
+        return self._all_gone.wait() if self.connections else succeed(None)
 
     def complain(self, kind: str, text: str, *args: object, level: int = logging.WARNING) -> None:
         """Log a line that anybody who can connect can cause; see `LimitedLog`."""

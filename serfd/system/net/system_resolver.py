@@ -7,7 +7,6 @@ lookup gets a thread of its own, and all who ask the same question meanwhile sha
 
 import socket
 from collections.abc import Sequence
-from contextlib import suppress
 from threading import Thread
 from typing import Any, NamedTuple, TypeAlias
 
@@ -25,6 +24,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from serfd.system.net.threads import for_a_thread
+from serfd.system.waiters import Waiters
 
 LOOKUPS_MAX = 256
 """Different names that are looked up at the same time; further ones wait."""
@@ -53,7 +53,7 @@ class SystemResolver:
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
         self._threads = DeferredSemaphore(LOOKUPS_MAX)
-        self._waiters_by_question: dict[_Question, list[Deferred[_Addresses]]] = {}
+        self._waiters_by_question: dict[_Question, Waiters[_Addresses]] = {}
 
     def look_up(self, host: str) -> Deferred[_Addresses]:
         """Return the addresses of a host. Fails as `socket.getaddrinfo` does."""
@@ -90,14 +90,8 @@ class SystemResolver:
         if isIPAddress(question.host) or isIPv6Address(question.host):
             return execute(question.ask)  # no server is asked
 
-        def forget(cancelled: Deferred[_Addresses]) -> None:
-            with suppress(ValueError):
-                waiting.remove(cancelled)
-
         is_new = question not in self._waiters_by_question
-        waiting = self._waiters_by_question.setdefault(question, [])
-        answer = Deferred[_Addresses](forget)
-        waiting.append(answer)
+        answer = self._waiters_by_question.setdefault(question, Waiters()).wait()
         if is_new:
             _ = self._threads.run(self._in_new_thread, question).addBoth(self._ended, question)
         return answer
@@ -109,9 +103,7 @@ class SystemResolver:
         return result
 
     def _ended(self, outcome: _Addresses | Failure, question: _Question) -> None:
-        waiting = self._waiters_by_question.pop(question)
-        while waiting:
-            waiting.pop(0).callback(outcome)
+        self._waiters_by_question.pop(question).fire(outcome)
 
 
 @implementer(IHostResolution)

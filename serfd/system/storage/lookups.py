@@ -10,6 +10,7 @@ from serfd.base.bounded import BoundedMap
 from serfd.base.problems import NodeProblem, ProblemSet, Report
 from serfd.system.storage.disk_deadline import DiskDeadline
 from serfd.system.storage.writer import InThread, eagerly
+from serfd.system.waiters import Waiters
 
 T = TypeVar("T")
 
@@ -26,7 +27,7 @@ class Lookups:
         self._clock = clock
         self._problems = ProblemSet(report)
         self._deadlines: BoundedMap[str, DiskDeadline] = BoundedMap(PATHS_MAX)
-        self._held_back: dict[str, list[Deferred[None]]] = {}
+        self._held_back: dict[str, Waiters[None]] = {}
         """For each path that hangs, the further lookups that wait for it without a thread."""
 
     def run(self, path: str, look: Callable[[], T]) -> "Deferred[T]":
@@ -36,9 +37,8 @@ class Lookups:
         """
         held_back = self._held_back.get(path)
         if held_back is not None:
-            # Wait until the disk answers, and then begin again. Cancelling leaves the list.
-            held_back.append(Deferred(held_back.remove))
-            return held_back[-1].addCallback(lambda _: self.run(path, look))
+            # Wait until the disk answers, and then begin again.
+            return held_back.wait().addCallback(lambda _: self.run(path, look))
         work = self._in_thread(look)
         if work.called:
             return work
@@ -53,11 +53,9 @@ class Lookups:
     def _set_hanging(self, path: str, why: str) -> None:
         """Note why the disk of a path counts as hanging; an empty `why` says that it answers."""
         if why:
-            self._held_back.setdefault(path, [])
+            self._held_back.setdefault(path, Waiters())
             cause = f"the start of {path} is delayed: {why}"
             self._problems.set(path, NodeProblem("file", cause, "check that disk", subject=path))
         else:
             self._problems.set(path, None)
-            held_back = self._held_back.pop(path, [])
-            while held_back:
-                held_back.pop(0).callback(None)
+            self._held_back.pop(path, Waiters()).fire(None)
