@@ -133,7 +133,7 @@ class PluginHost:
 
         The Deferred fires when every stop and start has ended; it never fails.
         """
-        return self._reload_lock.run(lambda: Deferred.fromCoroutine(self._replace(loaded)))
+        return self._reload_lock.run(self._replace, loaded)
 
     def prepare_leave(self) -> Deferred[None]:
         """Let the plugins hand over their work, because this node is about to leave.
