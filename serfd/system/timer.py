@@ -33,7 +33,7 @@ class Timer:
         """The reactor calls `function` directly. A plugin uses `Timer.in_plugin` instead."""
         self._clock = reactor
         self._function = function
-        self._later: _Later = partial(_on_reactor, reactor)
+        self._later: _Later = partial(call_later, reactor)
         self._cancel: Callable[[], None] | None = None
         self.due = inf
         """The time of the pending call, in `reactor.seconds()`; infinite if there is none."""
@@ -84,8 +84,11 @@ class Timer:
         return self._function()
 
 
-def _on_reactor(reactor: Any, delay: float, ring: Callable[[], object]) -> Callable[[], None]:
-    call = reactor.callLater(delay, ring)
+def call_later(
+    reactor: Any, delay: float, function: Callable[..., object], *args: object
+) -> Callable[[], None]:
+    """Make one delayed call; return a function that cancels it if it is still pending."""
+    call = reactor.callLater(delay, function, *args)
     # A reactor that has stopped may have cancelled its calls itself.
     return lambda: call.cancel() if call.active() else None
 

@@ -16,6 +16,7 @@ from twisted.internet.defer import Deferred
 from serfd.agent.running_node import RunningNode
 from serfd.config.durations import Seconds
 from serfd.system.subprocesses.process import ProcessResult, inherited_environment
+from serfd.system.timer import call_later
 
 if TYPE_CHECKING:
     from serfd.features.services.checks.rounds import Rounds
@@ -65,8 +66,7 @@ class NodeCheckOwner:
 
     def later(self, delay: float, function: Callable[..., None], *args: Any) -> Callable[[], None]:
         """Call a function after `delay` seconds; the result cancels that."""
-        call = self.reactor.callLater(delay, function, *args)
-        return lambda: call.cancel() if call.active() else None
+        return call_later(self.reactor, delay, function, *args)
 
     def run(
         self, argv: Sequence[str], *, timeout: float, output_max: int

@@ -25,6 +25,7 @@ from serfd.plugin_host.loading.building import LoadedPlugin
 from serfd.system.http.messages import HttpStream
 from serfd.system.net.ports import Bound, Place, PortOpener
 from serfd.system.subprocesses.process import KILL_AFTER
+from serfd.system.timer import call_later
 
 EXIT_TIME = KILL_AFTER
 """Seconds that a process may take to exit after its plugin has stopped. The deadline of the
@@ -106,8 +107,8 @@ class ChildCaller:
         asked = asked.addCallback(partial(self._finish, result))
         if call.hook in _AWAITED and not result.called:
             too_late = HookResult(Outcome.TIMED_OUT)
-            timer = self._runtime.clock.callLater(limit, self._finish, result, too_late)
-            _ = asked.addCallback(lambda _: timer.cancel() if timer.active() else None)
+            cancel_timer = call_later(self._runtime.clock, limit, self._finish, result, too_late)
+            _ = asked.addCallback(lambda _: cancel_timer())
         return result
 
     def take_settings(self, plugin: LoadedPlugin) -> None:
@@ -152,8 +153,8 @@ class ChildCaller:
             self._tell("cancel_all")
         self._tell("release", limit, for_good=True)
         patience = min(max(limit, CLEANUP_TIME), EXIT_TIME)
-        timer = self._runtime.clock.callLater(patience, self._child.kill, "did not stop")
-        return exited.addCallback(lambda _: timer.cancel() if timer.active() else None)
+        cancel_timer = call_later(self._runtime.clock, patience, self._child.kill, "did not stop")
+        return exited.addCallback(lambda _: cancel_timer())
 
     # For the child, as are `failed`, `judge_function`, `ask_plugin` and `script_link`.
 

@@ -10,6 +10,8 @@ from typing import Any, ParamSpec, TypeVar
 
 from twisted.internet.defer import Deferred, fail
 
+from serfd.system.timer import call_later
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -59,15 +61,14 @@ class DiskDeadline:
         key = object()
 
         def ended(outcome: T) -> T:
-            if timer.active():
-                timer.cancel()
+            cancel_timer()
             if key in self._overdue_work:
                 self._overdue_work.remove(key)
                 if not self.hangs:
                     self._report("")
             return outcome
 
-        timer = self._clock.callLater(WRITE_TIME_MAX, self._expire, key)
+        cancel_timer = call_later(self._clock, WRITE_TIME_MAX, self._expire, key)
         return work.addBoth(ended)
 
     def wait(self, begin: "Callable[[], Deferred[T]]") -> "Deferred[T]":

@@ -15,7 +15,6 @@ from typing import Any, NamedTuple, TypeAlias
 from msgspec import Struct
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.error import ConnectionLost, ProcessExitedAlready
-from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.process import Process
 from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
@@ -33,6 +32,7 @@ from serfd.system.subprocesses.shebang import (
     script_of,
     with_interpreter,
 )
+from serfd.system.timer import call_later
 
 KILL_AFTER = Seconds(5.0)
 """Seconds from SIGTERM to SIGKILL for a process group that is still running."""
@@ -312,7 +312,7 @@ class _Run(ProcessProtocol):
         self._output = {fd: bytearray() for fd in _OUTPUTS}
         self._guard = OutputGuard(partial(_start_shell, self._reactor))
         self._began: float = self._reactor.seconds()
-        self._timers: list[IDelayedCall] = []
+        self._timer_cancellers: list[Callable[[], None]] = []
         self._status: int | None = None
         self._state = _State.NEW
         self._timed_out = False
@@ -378,7 +378,7 @@ class _Run(ProcessProtocol):
         self._settle()
 
     def _later(self, delay: float, step: Callable[[], None]) -> None:
-        self._timers.append(self._reactor.callLater(delay, step))
+        self._timer_cancellers.append(call_later(self._reactor, delay, step))
 
     def _time_is_up(self) -> None:
         self._timed_out = True
@@ -462,9 +462,8 @@ class _Run(ProcessProtocol):
         self._guard.dismiss()
         if self._shutdown_trigger is not None:
             self._reactor.removeSystemEventTrigger(self._shutdown_trigger)
-        for timer in self._timers:
-            if timer.active():
-                timer.cancel()
+        for cancel in self._timer_cancellers:
+            cancel()
         if self.result.called:  # the caller has cancelled it
             return
         assert self._status is not None
