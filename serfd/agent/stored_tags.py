@@ -11,6 +11,7 @@ from serfd.agent.tag_changes import to_set_and_delete
 from serfd.base.errors import CommandError
 from serfd.system.storage.state_file import StateFile
 from serfd.system.storage.tags_file import encode_tags_file
+from serfd.system.waiters import shielded
 
 if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.protocol.serf.node import Node
@@ -60,10 +61,8 @@ class StoredTags:
             work = self._store_and_announce(change)
         else:
             work = self._announce_and_store(change)
-        # A Deferred of its own, so that a caller who cancels it does not stop the change halfway.
-        done: Deferred[None] = Deferred()
-        _ = Deferred.fromCoroutine(work).chainDeferred(done)
-        return done
+        # A caller who cancels must not stop the change halfway.
+        return shielded(Deferred.fromCoroutine(work))
 
     # Steps.
 

@@ -8,12 +8,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from twisted.internet.defer import Deferred, DeferredSemaphore, TimeoutError
+from twisted.internet.defer import DeferredSemaphore, TimeoutError
 
 from serfd.agent.agent import Agent
 from serfd.agent.reminder import Reminder
 from serfd.config.outside import OutsideText, outside_texts
 from serfd.config.settings import Config, reloadable_settings
+from serfd.system.waiters import shielded
 
 LOOK_TIME_MAX = 1.0
 """Seconds for which a status waits for the files."""
@@ -36,9 +37,8 @@ class ChangedFiles:
         """Return a note for each changed file; none if the files cannot be read in time."""
         texts = list(outside_texts(self.config.from_file))
         if texts and self._reading_threads.tokens:
-            # A Deferred of its own, so that the look keeps its token after the timeout.
-            notes: Deferred[list[Reminder]] = Deferred()
-            _ = self._reading_threads.run(self._agent.in_thread, _notes, texts).chainDeferred(notes)
+            # The look must keep its token after the timeout.
+            notes = shielded(self._reading_threads.run(self._agent.in_thread, _notes, texts))
             with suppress(TimeoutError, RuntimeError):  # the system may allow no more threads
                 return await notes.addTimeout(LOOK_TIME_MAX, self._agent.reactor)
         return []

@@ -1,4 +1,4 @@
-"""`Waiters`: several callers that wait for one outcome."""
+"""Waits whose cancellation does not end the work: `Waiters` and `shielded`."""
 
 from typing import Generic, TypeVar
 
@@ -29,3 +29,10 @@ class Waiters(Generic[T]):
         # A caller that goes on may cancel a later one, which then leaves this list.
         while waiting:
             waiting.pop(0).callback(outcome)
+
+
+def shielded(work: "Deferred[T]") -> "Deferred[T]":
+    """Return a Deferred that takes over the outcome of `work`, but does not cancel it."""
+    outcome: Deferred[T] = Deferred()
+    _ = work.chainDeferred(outcome)
+    return outcome

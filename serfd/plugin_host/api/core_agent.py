@@ -48,6 +48,7 @@ from serfd.system.net.threads import pool_of
 from serfd.system.subprocesses.process import ProcessResult, inherited_environment
 from serfd.system.telemetry.process_figures import measure_process
 from serfd.system.timer import Timer
+from serfd.system.waiters import shielded
 
 if TYPE_CHECKING:
     from serfd.agent.agent import Agent
@@ -614,12 +615,10 @@ class PluginThreads:
         """
 
         def start(_: object) -> "Deferred[T]":
-            result: Deferred[T] = Deferred()
             number, self.begun = self.begun, self.begun + 1
             self._running[number] = []
             running = self._agent.threads.run(self._pool, function, *args, **kwargs)
-            _ = running.addBoth(release, number).chainDeferred(result)
-            return result
+            return shielded(running.addBoth(release, number))
 
         def release(outcome: T, number: int) -> T:
             for listener in self._running.pop(number):

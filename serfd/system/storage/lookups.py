@@ -10,7 +10,7 @@ from serfd.base.bounded import BoundedMap
 from serfd.base.problems import NodeProblem, ProblemSet, Report
 from serfd.system.storage.disk_deadline import DiskDeadline
 from serfd.system.storage.writer import InThread, eagerly
-from serfd.system.waiters import Waiters
+from serfd.system.waiters import Waiters, shielded
 
 T = TypeVar("T")
 
@@ -46,8 +46,8 @@ class Lookups:
             self._clock, partial(self._set_hanging, path)
         )
         self._deadlines.renew(path, deadline)
-        result: Deferred[T] = Deferred()  # cancelling it must not end the watch over the thread
-        _ = deadline.watch(work.chainDeferred(result))
+        result = shielded(work)  # cancelling it must not end the watch over the thread
+        _ = deadline.watch(work)
         return result
 
     def _set_hanging(self, path: str, why: str) -> None:
