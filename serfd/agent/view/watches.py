@@ -14,6 +14,7 @@ from twisted.internet.task import deferLater
 from serfd.agent.listeners import Listeners
 from serfd.agent.view.catalog import ServiceRule
 from serfd.agent.view.failing_services import FailingServices
+from serfd.base.bounded import BoundedMap
 from serfd.events import Member
 
 INDEXES_MAX = 8
@@ -146,7 +147,7 @@ class Watch:
         self._sorted: tuple[Member, ...] | None = None
         self._changes: Changes | None = None
         """What `changes` will return next; None until its first call."""
-        self._groups: dict[Keys, Groups] = {}
+        self._groups: BoundedMap[Keys, Groups] = BoundedMap(INDEXES_MAX)
         self._version = 0
         self._notify: Callable[[], Deferred[Any]] | None = None
         """Schedules the call of `on_change`, and fires when that call has ended."""
@@ -193,8 +194,6 @@ class Watch:
             groups: Groups = {}
             for member in by_name.values():
                 _regroup(groups, keys_of, None, member)
-            if len(self._groups) >= INDEXES_MAX:
-                del self._groups[next(iter(self._groups))]
             self._groups[keys_of] = groups
         return self._groups[keys_of]
 

@@ -12,6 +12,7 @@ import math
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
+from serfd.base.bounded import BoundedMap
 from serfd.features.failover.protocol.knowledge import Heard
 from serfd.features.failover.protocol.terms import RENEWALS, View
 
@@ -41,7 +42,7 @@ class Splits:
         self._since = now
         self._doubts_all = doubts_all
         self._last = dict.fromkeys(voters, _Contact(now, 0.0))
-        self._failed_until: dict[str, float] = {}
+        self._failed_until: BoundedMap[str, float] = BoundedMap(FAILED_MAX)
         """When each voter was last listed as failed, if it has not voted since; oldest first."""
         self._is_in_doubt = False
         """Whether another member may have held since the last split was reported."""
@@ -72,10 +73,7 @@ class Splits:
 
     def _note_failed(self, now: float, failed: Collection[str]) -> None:
         for name in sorted(failed):
-            self._failed_until.pop(name, None)
-            self._failed_until[name] = now
-        while len(self._failed_until) > FAILED_MAX:
-            del self._failed_until[next(iter(self._failed_until))]
+            self._failed_until.renew(name, now)
 
     def _was_out_of_touch(self, name: str, contact: _Contact, term: float) -> bool:
         """Whether the voter is new, is back after a silence, or has restarted."""
