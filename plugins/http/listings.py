@@ -8,7 +8,7 @@ wait. `Listings` connects both to the changes of the members.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from itertools import chain
 from typing import Any, TypeAlias
 
@@ -49,35 +49,29 @@ def json_list(parts: Sequence[bytes]) -> bytes:
     return b",".join(pieces)
 
 
+@dataclass(eq=False, repr=False)
 class Listing:
     """The cached answer to one kind of request."""
 
-    def __init__(
-        self,
-        encode: Callable[[Member], bytes],
-        assemble: Callable[[Sequence[bytes]], bytes] = json_list,
-        *,
-        service: str = "",
-        node: str = "",
-        needs_trust: bool = True,
-        has_remembered: bool = False,
-        topics: Callable[[], Collection[Hashable]] | None = None,
-    ) -> None:
-        """`encode` returns a member's part, or nothing; `assemble` gets them sorted by name.
+    encode: Callable[[Member], bytes]
+    """Returns a member's part, or nothing."""
+    assemble: Callable[[Sequence[bytes]], bytes] = json_list
+    """Gets the parts, sorted by name."""
+    _: KW_ONLY
+    service: str = ""
+    node: str = ""
+    """With `service` or `node`, only members with that service or name can have a part."""
+    needs_trust: bool = True
+    has_remembered: bool = False
+    """Whether failed members have a part even after a restart of serfd."""
+    topics: Callable[[], Collection[Hashable]] | None = None
+    """A change that is about one of these moves the index even if the answer stays the same."""
 
-        With `service` or `node`, only members with that service or name can have a part. A change
-        that is about one of `topics` moves the index even if the answer stays the same. With
-        `has_remembered`, failed members have a part even after a restart of serfd.
-        """
-        self.topics = topics
+    def __post_init__(self) -> None:
+        self.service = self.service.lower()
+        self.node = self.node.lower()
         self.is_touched = False
         """Whether a change about one of `topics` has come since the index last moved."""
-        self.service = service.lower()
-        self.node = node.lower()
-        self.encode = encode
-        self.assemble = assemble
-        self.needs_trust = needs_trust
-        self.has_remembered = has_remembered
         self.parts: dict[str, bytes] = {}
         """The encoded parts by member; a member without a part is absent."""
         self.outdated: set[str] = set()
