@@ -71,7 +71,7 @@ class Growth:
             grown_since_asked = present - self._present_when_asked
             self._present_when_asked = present
         return (
-            merge.join is not None
+            merge.request.join is not None
             or present - merge.present >= NEW_MEMBERS_MANY
             or grown_since_asked >= max(NEW_MEMBERS_MANY, present * GROWTH_SHARE)
         )
@@ -81,8 +81,8 @@ class Merge:
     """A peer's full state that is being merged."""
 
     __slots__ = (
-        "_states", "asked", "disputes", "held", "is_gossiped", "is_news", "join", "member",
-        "other_key", "peer", "present", "present_there", "steps", "user_state", "with_join",
+        "_states", "asked", "disputes", "held", "is_gossiped", "is_news", "peer", "present",
+        "present_there", "request", "steps", "user_state", "with_join",
     )  # fmt: skip
 
     def __init__(
@@ -106,11 +106,8 @@ class Merge:
         self.peer = exchange.peer
         self.asked = isinstance(purpose, PushPull)
         """Whether this node asked for the state, rather than the peer pushing it."""
-        request = purpose if isinstance(purpose, PushPull) else PushPull(join=None)
-        self.join = request.join
-        self.member = request.member
-        """The name of the member whose state it is, if it is known."""
-        self.other_key = request.other_key
+        self.request = purpose if isinstance(purpose, PushPull) else PushPull(join=None)
+        """An empty one if the peer has pushed the state."""
         self.with_join = exchange.head.join
         # In reverse, so that merged states are freed.
         self._states = exchange.states[::-1]
@@ -252,11 +249,11 @@ class Merges:
         # A peer that lacks the primary key may be the exception, so it is reported only if no probe
         # was answered for a while.
         understood_until = self.prober.acked_at + UNDERSTOOD_INTERVALS * self.config.probe_interval
-        if merge.other_key is not None and self.context.now > understood_until:
-            self.delegate.other_key_understood(merge.other_key)
-        if merge.join is not None:
-            merge.join.answered()
-            self.exchanges.join_next(merge.join)
+        if merge.request.other_key is not None and self.context.now > understood_until:
+            self.delegate.other_key_understood(merge.request.other_key)
+        if merge.request.join is not None:
+            merge.request.join.answered()
+            self.exchanges.join_next(merge.request.join)
 
     def _is_from_another_node(self, merge: Merge) -> bool:
         """Whether a merged state is certainly another node's: a node may join itself."""
@@ -376,7 +373,7 @@ class Merges:
                 # Dead members are only suspected, so that they can refute if they are alive. The
                 # accuser is the peer, if its name is known: the states of several peers then
                 # confirm each other, and one deaf peer counts once, however many nodes ask it.
-                accuser = merge.member or self.table.local.name
+                accuser = merge.request.member or self.table.local.name
                 self.rumours.suspect(Suspect(entry.incarnation, entry.name, accuser), source)
 
     def _incompatibility(self, states: Iterable[NodeState]) -> str | None:

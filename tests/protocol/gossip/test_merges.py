@@ -222,7 +222,7 @@ def test_a_state_is_taken_in_order() -> None:
         assert 0 < len(some) <= 2
         taken += [state.name for state in some]
     assert taken == ["n0", "n1", "n2", "n3", "n4"]
-    assert (merge.with_join, merge.user_state, merge.join) == (True, b"user", None)
+    assert (merge.with_join, merge.user_state, merge.request.join) == (True, b"user", None)
 
 
 def merge(*, present: int, join: JoinRun | None = None, asked: bool = True) -> Merge:
