@@ -43,6 +43,7 @@ class Candidates:
     def __post_init__(self) -> None:
         """`changed` is called when the voters or the order of any key may have changed."""
         self._terms = self._rules.terms
+        self._minds_maintenance = self._rules.minds_maintenance
         self.is_released = False
         """Whether this node has given up everything."""
         self._electable: frozenset[str] = frozenset()
@@ -184,7 +185,7 @@ class Candidates:
             unfit=unfit,
             unwell=index.unwell,
             failed=index.failed.union(failed) if failed else index.failed,
-            minds_maintenance=self._rules.minds_maintenance,
+            minds_maintenance=self._minds_maintenance,
             # Everybody who may vote, witnesses aside, is in maintenance: no holder is no outage.
             is_taken_out=0 < len(index.in_maintenance) == len(index.hashes),
         )
