@@ -7,7 +7,7 @@ status` and alerts show the listed problems.
 from collections.abc import Callable, Hashable, Iterable, MutableMapping
 from typing import Any, Literal, Protocol, TypeAlias
 
-from msgspec import Struct, structs
+from msgspec import Struct
 
 from serfd.base.denials import REMEDY
 from serfd.base.problem_ids import problem_id, resource_of
@@ -195,14 +195,17 @@ def printable(text: str) -> str:
 
 def with_printable_text(problem: NodeProblem, nodes: Iterable[str]) -> NodeProblem:
     """Return the problem with these `nodes`, and with its texts as `printable` returns them."""
-    return structs.replace(
-        problem,
-        kind=printable(problem.kind),
-        cause=printable(problem.cause),
-        remedy=printable(problem.remedy),
-        nodes=tuple(nodes),
-        subject=printable(problem.subject),
-        due_to=printable(problem.due_to),
+    # Not `replace`, which would keep the further fields of a plugin's subclass.
+    return NodeProblem(
+        printable(problem.kind),
+        printable(problem.cause),
+        printable(problem.remedy),
+        problem.severity,
+        tuple(nodes),
+        printable(problem.subject),
+        bool(problem.is_outage),
+        bool(problem.may_pass),
+        printable(problem.due_to),
     )
 
 
