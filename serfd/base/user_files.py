@@ -68,18 +68,19 @@ def why_unreadable(error: Exception) -> str:
         return f"it is a link to {os.path.realpath(error.filename)}, which does not exist"
     if isinstance(error, PermissionError) and isinstance(error.filename, str | os.PathLike):
         closed = _closed_part(os.fspath(error.filename))
-        return f"{error.strerror} for the user {own_user()}; check the group and mode of {closed}"
+        user = user_name(os.geteuid())
+        return f"{error.strerror} for the user {user}; check the group and mode of {closed}"
     return str(error.strerror)
 
 
-def own_user() -> str:
-    """Return the name of this process's user, or its number if it has no name."""
+def user_name(user: int) -> str:
+    """Return the name of a user, or its number if it has no name."""
     import pwd
 
     try:
-        return pwd.getpwuid(os.geteuid()).pw_name
+        return pwd.getpwuid(user).pw_name
     except KeyError:
-        return str(os.geteuid())
+        return str(user)
 
 
 def _closed_part(path: str) -> str:

@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
+from serfd.base.user_files import user_name
 from serfd.plugin_host.loading.mounts import Mounts
 
 _LINKS_MAX = 40
@@ -119,8 +120,8 @@ class _Search:
     def _writers_by_mode(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
         mode = status.st_mode
         if status.st_uid not in self._trusted_users:
-            owner = _user_name(status.st_uid)
-            return f"{path} belongs to {owner}; run chown -h root {shlex.quote(path)}"
+            owner = user_name(status.st_uid)
+            return f"{path} belongs to the user {owner}; run chown -h root {shlex.quote(path)}"
         if stat.S_ISLNK(mode) or (may_be_sticky and mode & stat.S_ISVTX):
             return ""
         if mode & stat.S_IWOTH or (mode & stat.S_IWGRP and self._is_shared(path, status.st_gid)):
@@ -168,10 +169,3 @@ def _members_of(group: int) -> set[int]:
     except KeyError:
         return set()
     return members | {user.pw_uid for user in pwd.getpwall() if user.pw_gid == group}
-
-
-def _user_name(user: int) -> str:
-    try:
-        return f"the user {pwd.getpwuid(user).pw_name}"
-    except KeyError:
-        return f"the user {user}"
