@@ -23,7 +23,7 @@ from serfd.config.redaction import SECRET_NAME, redacted, without_secrets
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.plugin_host.api.specs import HOOKS, PROJECT
 from serfd.plugin_host.loading.mistakes import IMPORT_HOOKIMPL, own_line
-from serfd.plugin_host.loading.options import RESERVED, PluginOptions, duration
+from serfd.plugin_host.loading.options import RESERVED, PluginOptions
 from serfd.plugin_host.loading.signatures import signature_of
 
 Definition: TypeAlias = type | ModuleType
@@ -282,11 +282,9 @@ def _check_defaults(kind: type[Struct]) -> None:
 
 def _seconds(kind: type, value: object) -> Seconds:
     """Convert a setting of the type `Seconds`; this is msgspec's `dec_hook`."""
-    if kind is SecondsOrAuto:
-        return decode_duration(kind, value)
-    if kind is not Seconds:
+    if kind not in (Seconds, SecondsOrAuto):
         raise NotImplementedError(f"a setting cannot be of type {kind.__name__}")
-    return duration(value)
+    return decode_duration(kind, value)
 
 
 def _explain(invalid: msgspec_errors.Invalid, section: str) -> str:

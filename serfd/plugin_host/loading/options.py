@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import Annotated, Any, NamedTuple, get_type_hints
 
 from serfd.base.errors import InvalidTable
-from serfd.config.durations import Seconds, parse_duration
+from serfd.config.durations import Seconds, decode_duration
 from serfd.config.outside_types import typed
 
 _BYTES = {"MB": 10**6, "GB": 10**9, "MiB": 1 << 20, "GiB": 1 << 30}
@@ -52,15 +52,8 @@ def _size(value: object) -> int:
     return int(float(size[1]) * _BYTES[size[2]])
 
 
-def duration(value: object) -> Seconds:
-    """Read a duration from a plugin's table. Raises ValueError."""
-    if not isinstance(value, str):
-        raise ValueError('must be a duration, such as "5s"')
-    return parse_duration(value)
-
-
 def _time_limit(value: object) -> Seconds:
-    seconds = duration(value)
+    seconds = decode_duration(Seconds, value)
     if seconds <= 0:
         raise ValueError("must be longer than 0")
     return seconds
