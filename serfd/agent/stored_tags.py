@@ -5,13 +5,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.defer import Deferred
 
 from serfd.agent.tag_changes import to_set_and_delete
 from serfd.base.errors import CommandError
 from serfd.system.storage.state_file import StateFile
 from serfd.system.storage.tags_file import encode_tags_file
-from serfd.system.waiters import shielded
+from serfd.system.waiters import gathered, shielded
 
 if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.protocol.serf.node import Node
@@ -109,10 +109,7 @@ class StoredTags:
             for tag in change:
                 earlier.pop(tag, None)
         announced = self._announce(*to_set_and_delete(change))
-        try:
-            await gatherResults([announced, self.file.commit()], consumeErrors=True)
-        except FirstError as error:
-            error.subFailure.raiseException()
+        await gathered([announced, self.file.commit()])
 
 
 def _is_withdrawal(before: Mapping[str, str], change: _Change) -> bool:

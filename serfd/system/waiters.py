@@ -1,8 +1,9 @@
-"""Waits whose cancellation does not end the work: `Waiters` and `shielded`."""
+"""Ways to wait: `gathered`; and `Waiters` and `shielded`, whose cancellation spares the work."""
 
+from collections.abc import Iterable
 from typing import Generic, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.python.failure import Failure
 
 T = TypeVar("T")
@@ -29,6 +30,14 @@ class Waiters(Generic[T]):
         # A caller that goes on may cancel a later one, which then leaves this list.
         while waiting:
             waiting.pop(0).callback(outcome)
+
+
+async def gathered(work: "Iterable[Deferred[T]]") -> list[T]:
+    """Return the results of all the work, or raise the first error as it is."""
+    try:
+        return await gatherResults(work, consumeErrors=True)
+    except FirstError as error:
+        error.subFailure.raiseException()
 
 
 def shielded(work: "Deferred[T]") -> "Deferred[T]":

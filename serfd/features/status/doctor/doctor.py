@@ -14,7 +14,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from msgspec import Struct, structs
-from twisted.internet.defer import CancelledError, Deferred, FirstError, TimeoutError, gatherResults
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
@@ -33,6 +33,7 @@ from serfd.features.status.doctor.visit import Visit
 from serfd.protocol.effects import Address
 from serfd.system.net import interfaces
 from serfd.system.net.sockets import ANYWHERE
+from serfd.system.waiters import gathered
 
 T = TypeVar("T")
 
@@ -152,7 +153,8 @@ class Doctor(Struct, eq=False):
                 "UDP, packet size, calls back, clock and settings: no other member is known"
             )
         failed = {peer.name for peer in agent.members() if peer.status is Status.FAILED}
-        if failed := failed - {visit.name for visit in visits}:
+        failed -= {visit.name for visit in visits}
+        if failed:
             first = shlex.quote(min(failed))
             gaps.append(f"{len(failed)} failed member(s): try serfctl doctor {first}")
         tested = [visit.name for visit in visits] + seed_coverage.tested
@@ -218,7 +220,7 @@ class Doctor(Struct, eq=False):
     async def _examine_itself(self) -> None:
         """Examine in the background. A new kind of finding must show in a second sample too."""
         problems = self._agent.problem_list
-        before = self._gist(self._agent.problem_list.examined)
+        before = self._gist(problems.examined)
         sample = self._sample() if self._is_follow_up else []
         if sample:
             # One random member is tried first, because most faults of this node show with any
@@ -377,11 +379,11 @@ class Doctor(Struct, eq=False):
         if problem := loopback_problem(problems.bound, problems.advertised, (a.host for a in new)):
             found.append(structs.replace(problem, nodes=(agent.name,)))
         is_alone = agent.status_counts()[Status.ALIVE] < 2
-        unsure = (seed.address for seed in visits if seed.answers_tcp is None)
-        seeds.untested.extend(
-            f"seed {address}: TCP, since most packets are lost" for address in unsure
-        )
-        for visit in (seed for seed in visits if seed.answers_tcp is False):
+        for visit in visits:
+            if visit.answers_tcp is None:
+                seeds.untested.append(f"seed {visit.address}: TCP, since most packets are lost")
+            if visit.answers_tcp is not False:
+                continue
             problem = stream_problem(f"the seed {visit.address}", visit.tcp_error)
             # A node that has joined others works, so the seed is to blame. One that is alone may be
             # at fault itself, and shares the blame if the seed is merely unreachable.
@@ -393,10 +395,7 @@ class Doctor(Struct, eq=False):
 
 
 async def _all(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    try:
-        return await gatherResults(map(Deferred.fromCoroutine, work), consumeErrors=True)
-    except FirstError as error:
-        error.subFailure.raiseException()
+    return await gathered(map(Deferred.fromCoroutine, work))
 
 
 def _timed_out(result: object, timeout: float) -> list[Address]:
