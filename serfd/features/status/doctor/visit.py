@@ -102,7 +102,7 @@ class Visit(Struct, eq=False):
 
     async def as_seed(self) -> None:
         """Test what a join needs."""
-        connect = partial(self._connect, Way.TCP)
+        connect = partial(self._probe, Way.TCP)
 
         def is_done() -> bool:
             # Give up after three connections that have failed outright, as when they are refused.
@@ -140,7 +140,7 @@ class Visit(Struct, eq=False):
         # The call back comes first: a packet from here would open a stateful firewall for it.
         progress(f"{self.name}: TCP, and a call back")
         # A `QUESTION` is a ping over TCP that also asks for `Facts` and for a call back.
-        ask = partial(self._connect, Way.QUESTION)
+        ask = partial(self._probe, Way.QUESTION)
         await self._repeat(ask, self._is_answered, times=6, gap=TCP_GAP, wait=0.5)
         was_udp_blocked = self.promised_calls >= CALLS_MIN and not self.reaches_us_by_udp
         progress(f"{self.name}: UDP")
@@ -186,11 +186,11 @@ class Visit(Struct, eq=False):
 
         def send() -> None:
             if not self._is_answered():
-                self._connect(Way.QUESTION)
+                self._probe(Way.QUESTION)
             # A peer without `Facts` calls nobody back, so its ack is directed to the advertised
             # address instead.
             if self.facts is None and not self.reaches_us_by_udp:
-                self._send(Way.UDP_ADVERTISED, partial(self._heard, self._now()))
+                self._probe(Way.UDP_ADVERTISED)
 
         def has_passed() -> bool:
             is_connected = self.answers_tcp if self.facts is None else self.reaches_us_by_tcp
@@ -334,7 +334,7 @@ class Visit(Struct, eq=False):
         self._echoed.add(number)
         self._note_round_trips(1, since=sent)
 
-    def _connect(self, way: Way) -> None:
+    def _probe(self, way: Way) -> None:
         self._send(way, partial(self._heard, self._now()))
 
     def _heard(self, asked: _Moment, what: Heard | Facts | str) -> None:

@@ -8,6 +8,7 @@ from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
 from serfd.base.errors import CommandError
 from serfd.events import UserEvent
 from serfd.features.status.overview.event_survey import Attendance, ChosenOutcomes, EventSurvey
+from serfd.features.status.overview.outcome_tally import RUN_STATES
 from serfd.protocol.serf.choices import choice_in, why_invalid
 
 _TOO_OLD = PluginOutcome(
@@ -33,7 +34,7 @@ class Audience:
         members = (*agent.outages.missing_members(), *agent.members())
         tags = {member.name: member.tags for member in members}
         self._chosen = {name for name in tags if self._choice.has(name, tags[name])}
-        self._chosen.update(name for name in self._choice.nodes if name not in tags)
+        self._chosen |= set(self._choice.nodes) - tags.keys()
         living, down, left, _ = survey.attendance()
         self._owing = self._chosen & {*living, *down, *self._choice.nodes}
         """The chosen members that count even if they leave."""
@@ -76,8 +77,7 @@ class Audience:
 
 def _has_run(answer: ChosenOutcomes) -> bool:
     """Whether a member has a run of the event, which a restart does not make it forget."""
-    states = (OutcomeState.RUNNING, OutcomeState.HANDLED, OutcomeState.FAILED)
-    return any(outcome.state in states for outcome in answer.outcomes)
+    return any(outcome.state in RUN_STATES for outcome in answer.outcomes)
 
 
 def _outcomes_in(answer: ChosenOutcomes | NoAnswer) -> list[PluginOutcome] | NoAnswer:

@@ -75,7 +75,7 @@ class DeploySurvey:
             deploys = await self._records(service, by_member, silent)
             services.append(ServiceDeploys(service, versions, deploys))
             named = {name for deploy in deploys for name in (*deploy.members, *deploy.left_out)}
-            unreported_members.update(name for name in named - by_member.keys() if name in known)
+            unreported_members |= (named & known) - by_member.keys()
         return ClusterDeploys(services, sorted(unreported_members), sorted(silent))
 
     async def _records(

@@ -4,6 +4,7 @@
 listing of the failed, running and waiting events. docs/spec/outcomes.md has the messages.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -148,18 +149,18 @@ class EventSurvey:
         answers = await self._listings.survey(sorted(living), _ListingAsk(plugin=plugin))
         rows: list[dict[str, object]] = []
         unanswered = dict.fromkeys(sorted(down), OutcomeState.DOWN)
-        members_by_note: dict[str, list[str]] = {}
+        members_by_note: dict[str, list[str]] = defaultdict(list)
         for member, answer in sorted(answers.items()):
             if isinstance(answer, NoAnswer):
                 unanswered[member] = state_without(answer)
             elif len(rows) + len(answer.rows) > ALL_LISTED_MAX:
-                members_by_note.setdefault(_MORE, []).append(member)
+                members_by_note[_MORE].append(member)
             else:
                 rows += [{"member": member, **_with_mark_as(bool, row)} for row in answer.rows]
-                members_by_note.setdefault(answer.note, []).append(member)
+                members_by_note[answer.note].append(member)
         for member, state in unanswered.items():
-            members_by_note.setdefault(WHY_UNANSWERED[state], []).append(member)
-        members_by_note.setdefault(self._agent.trust.reason, []).append(self._agent.name)
+            members_by_note[WHY_UNANSWERED[state]].append(member)
+        members_by_note[self._agent.trust.reason].append(self._agent.name)
         members_by_note.pop("", None)
         notes = [f"{cut(', '.join(names), 200)}: {note}" for note, names in members_by_note.items()]
         return {"Deliveries": rows, "Notes": notes, "Unanswered": to_builtins(unanswered)}

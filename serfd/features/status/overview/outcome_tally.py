@@ -34,7 +34,7 @@ _DROP_IN_DIR = "drop_in_dir"
 _BAD = {State.FAILED, State.SKIPPED, State.REPLACED}
 _FINAL = {State.HANDLED, *_BAD}
 _UNFINISHED = {State.RUNNING, State.WAITING}
-_RUN = {State.RUNNING, State.HANDLED, State.FAILED}
+RUN_STATES = {State.RUNNING, State.HANDLED, State.FAILED}
 _NO_HANDLER = {State.NONE, State.IGNORED}
 _UNSEEN = {State.UNKNOWN, State.DOWN, State.SILENT}
 _GOOD = {State.HANDLED, State.ELSEWHERE, State.NONE, State.JOINED}
@@ -84,7 +84,7 @@ class _Respondent(Struct, eq=False):
 
     def is_run_reported_in(self, answer: Sequence[PluginOutcome] | NoAnswer) -> bool:
         return any(
-            outcome.state in _RUN and outcome.plugin in self.unfinished_plugins
+            outcome.state in RUN_STATES and outcome.plugin in self.unfinished_plugins
             for outcome in _as_outcomes(answer)
         )
 

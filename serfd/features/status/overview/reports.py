@@ -160,10 +160,14 @@ def _maintenance(withdrawn: Mapping[str, Sequence[Withdrawn]]) -> list[ClusterMa
     members: dict[Withdrawn, list[str]] = defaultdict(list)
     for member in sorted(withdrawn):
         for withdrawal in withdrawn[member]:
-            name, author, by, reason = map(
-                printable, (withdrawal.name, withdrawal.author, withdrawal.by, withdrawal.reason)
+            shown = Withdrawn(
+                printable(withdrawal.name),
+                printable(withdrawal.author),
+                printable(withdrawal.by),
+                printable(withdrawal.reason),
+                withdrawal.is_ending,
             )
-            members[Withdrawn(name, author, by, reason, withdrawal.is_ending)].append(member)
+            members[shown].append(member)
     return [
         ClusterMaintenance(members=names, **structs.asdict(entry))
         for entry, names in members.items()
