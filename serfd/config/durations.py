@@ -56,8 +56,7 @@ def parse_duration(text: str, *, signed: bool = False) -> Seconds:
     if rest == "0":
         return Seconds(0.0)
     total = 0.0
-    is_first = True
-    while rest or is_first:
+    while True:
         number, rest = _split_prefix(rest, "0123456789.")
         unit, rest = _split_prefix(rest, "nuµμmsh")
         try:
@@ -66,7 +65,8 @@ def parse_duration(text: str, *, signed: bool = False) -> Seconds:
             raise ValueError(
                 f"{text!r} is not a duration like '500ms', '10s', '5m' or '24h'"
             ) from None
-        is_first = False
+        if not rest:
+            break
     if total >= _DURATION_MAX:
         raise ValueError(f"{text[:20]!r} is too long for a duration, at most 2562047h is allowed")
     return Seconds(-total if text.startswith("-") else total)

@@ -16,7 +16,7 @@ def declare_own_needs(config: Config, needs: Needs) -> None:
         needs.file(config.tags_file, "writes `tags_file`")
     if config.keyring_file and not config.keys_from_file_only:
         needs.file(config.keyring_file, "writes `keyring_file`")
-    for seed in (*config.start_join, *config.retry_join):
+    for seed in config.seeds:
         if seed.startswith("exec="):
             needs.run(seed.removeprefix("exec="), "asks a command for seeds")
     for name, service in config.services.items():
