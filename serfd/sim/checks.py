@@ -128,12 +128,9 @@ def all_list_all(running: Sequence[Process]) -> bool:
 
 def accuracy(history: Iterable[Happening]) -> str | None:
     """Without faults, no member is ever suspected, and none fails."""
-    for happening in history:
-        if happening.what in ("suspects", FAILED):
-            return (
-                f"at {happening.time:.3f} s {happening.who} {happening.what} {happening.about}, "
-                "though nothing was wrong"
-            )
+    for time, who, what, about in history:
+        if what in ("suspects", FAILED):
+            return f"at {time:.3f} s {who} {what} {about}, though nothing was wrong"
     return None
 
 
@@ -178,15 +175,15 @@ def find_islands(running: Sequence[Process]) -> list[list[Process]]:
     islands: list[list[Process]] = []
     at = {process.address: process for process in running}
     for process in running:
-        found = [process]
+        found = {process}
         for member in process.node.members():
             other = at.get(socket_address(member.addr, member.port))
             if other is not None and other.name == member.name and member.status is not Status.LEFT:
-                found.append(other)
-        touched = [island for island in islands if any(node in island for node in found)]
+                found.add(other)
+        touched = [island for island in islands if not found.isdisjoint(island)]
         islands = [island for island in islands if island not in touched]
-        joined = {node.number: node for island in [*touched, found] for node in island}
-        islands.append([joined[number] for number in sorted(joined)])
+        joined = found.union(*touched)
+        islands.append(sorted(joined, key=lambda node: node.number))
     return islands
 
 
@@ -213,10 +210,11 @@ def _first_contradiction(island: Sequence[Process], gone: Collection[str]) -> st
             itself = other.node.member(other.name) or member
             if member.services != itself.services:
                 return f"{process.key} has outdated services of {other.key}: {member.services}"
-            if dict(member.tags) != other.node.layer.tags.announced:
+            announced = other.node.layer.tags.announced
+            if dict(member.tags) != announced:
                 return (
                     f"for {process.key}, {other.key} has the tags {dict(member.tags)}, but they "
-                    f"are {other.node.layer.tags.announced}"
+                    f"are {announced}"
                 )
         for member in view.values():
             if member.name not in gone:
@@ -265,7 +263,7 @@ def packet_secrecy(data: bytes, names: Iterable[str]) -> str | None:
         content = repr(_plain.open(data))
     except WireError:
         content = ""
-    for name in names if content else ():
+    for name in names:
         if name in content:
             return f"a packet of {len(data)} bytes names {name!r} though it must be encrypted"
     return _names_in(data, names)

@@ -35,6 +35,7 @@ def inflict(cluster: Cluster, fault: Fault, traffic: Traffic) -> None:
     if any(not cluster.processes[key].is_running for key in fault.who):
         return
     key = fault.who[0] if fault.who else ""
+    for_a_time = partial(_for_a_time, cluster, fault)
     match fault.kind:
         case Kind.CRASH:
             cluster.kill(key)
@@ -43,15 +44,15 @@ def inflict(cluster: Cluster, fault: Fault, traffic: Traffic) -> None:
         case Kind.PAUSE:
             cluster.pause(key, fault.lasts)
         case Kind.SLOW:
-            _for_a_time(cluster, fault, cluster.slow(key, fault.much))
+            for_a_time(cluster.slow(key, fault.much))
         case Kind.DEAF:
-            _for_a_time(cluster, fault, cluster.cut(others, fault.who))
+            for_a_time(cluster.cut(others, fault.who))
         case Kind.MUTE:
-            _for_a_time(cluster, fault, cluster.cut(fault.who, others))
+            for_a_time(cluster.cut(fault.who, others))
         case Kind.PARTITION:
-            _for_a_time(cluster, fault, cluster.partition(fault.who))
+            for_a_time(cluster.partition(fault.who))
         case Kind.LOSS:
-            _for_a_time(cluster, fault, cluster.lossy(fault.much))
+            for_a_time(cluster.lossy(fault.much))
         case Kind.LEAVE:
             cluster.leave(key)
         case Kind.RETURN:
@@ -66,9 +67,9 @@ def inflict(cluster: Cluster, fault: Fault, traffic: Traffic) -> None:
         case Kind.TAG:
             cluster.update_tags(key, {"changed": f"{cluster.now:.3f}"})
         case Kind.JUMBLE:
-            _for_a_time(cluster, fault, cluster.disturbed(cluster.network.jumbled(fault.much)))
+            for_a_time(cluster.disturbed(cluster.network.jumbled(fault.much)))
         case Kind.NO_STREAMS:
-            _for_a_time(cluster, fault, cluster.disturbed(cluster.network.without_streams(key)))
+            for_a_time(cluster.disturbed(cluster.network.without_streams(key)))
         case Kind.CLOCK:
             cluster.record.note(key, "sets its clock", f"by {fault.much:.0f} s")
             cluster.processes[key].node.clock_read(cluster.now, EPOCH + cluster.now + fault.much)

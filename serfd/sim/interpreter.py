@@ -211,48 +211,46 @@ class Interpreter:
 
         Two runs with the same seed must produce the same record.
         """
-        record = self.record
+        trace = partial(self.record.effect, process)
         match effect:
             case SendPacket():
-                record.effect(process, b"p", effect.data)
+                trace(b"p", effect.data)
                 self._send(process, effect.data, effect.to)
             case Emit(event):
-                record.effect(process, b"e", repr(event).encode())
+                trace(b"e", repr(event).encode())
                 self._emit(process, event)
             case Notify(listener):
                 listener()
             case Finish(command, result):
-                record.effect(
-                    process, b"f", f"{command!r} {result!r}".encode(errors="backslashreplace")
-                )
+                trace(b"f", f"{command!r} {result!r}".encode(errors="backslashreplace"))
                 self._finish(process, command, result)
             case Answer(command, answer):
-                record.effect(process, b"a", repr(answer).encode())
+                trace(b"a", repr(answer).encode())
                 self._answer(command, answer)
             case WriteSnapshot(lines, replace=replace):
-                record.effect(process, b"r", repr(lines).encode())
+                trace(b"r", repr(lines).encode())
                 snapshot = self.snapshots.get(process.key)
                 if snapshot is not None:
                     snapshot[:] = [*([] if replace else snapshot), *lines]
             case SaveKeyring(keys):
-                record.effect(process, b"k", b"%d" % len(keys))
+                trace(b"k", b"%d" % len(keys))
                 self.agenda.after(0.0, self._keyring_saved, process)
             case Stop(reason):
-                record.effect(process, b"s", reason.encode())
+                trace(b"s", reason.encode())
                 self.stop(process, End.STOPPED)
             case Connect(stream, to):
-                record.effect(process, b"o", str(to).encode())
+                trace(b"o", str(to).encode())
                 self.streams.connect(process, stream, to)
             case Write(stream, data):
-                record.effect(process, b"w", data)
+                trace(b"w", data)
                 sealed = process.sealed_part(data)
                 if sealed is not None:
-                    record.fail_on(checks.stream_secrecy(sealed, self.processes))
+                    self.record.fail_on(checks.stream_secrecy(sealed, self.processes))
                 if self.cpu is not None:
                     self.cpu.charge(len(data) / BYTES_LIKE_A_PACKET)
                 self.streams.write(process, stream, data)
             case Close(stream):
-                record.effect(process, b"c", b"%d" % stream)
+                trace(b"c", b"%d" % stream)
                 self.streams.close(process, stream)
 
     def _send(self, process: Process, data: bytes, to: Address) -> None:

@@ -157,7 +157,7 @@ class ScriptedRun:
         cluster = self._cluster
         since = cluster.now
         member, accuser, told = self._pick(3)
-        process = cluster.processes[member]
+        local = cluster.processes[member].machine.local
         source = cluster.processes[accuser].address
         cluster.update_tags(member, {"role": "db"})
         self._expect_within(SPREAD_SECONDS, f"all know the tag of {member}", self._all_agree)
@@ -166,13 +166,13 @@ class ScriptedRun:
             sorted(update.who for update in updates) == sorted(self._running_keys),
             f"not all reported the new tag of {member} once",
         )
-        incarnation = process.machine.local.incarnation
+        incarnation = local.incarnation
         for outdated in (Suspect, Dead):
             self._forge_rumour(told, outdated(incarnation - 1, member, accuser), source)
         cluster.pass_time(SPREAD_SECONDS)
         self._expect_accusations(since, of=())
         for wrong in (Suspect, Dead):
-            incarnation = process.machine.local.incarnation
+            incarnation = local.incarnation
             self._forge_rumour(told, wrong(incarnation, member, accuser), source)
             cluster.pass_time(0.01)
             self._expect_within(
@@ -182,7 +182,7 @@ class ScriptedRun:
                     self._is_back(member) and not any(node.suspects for node in cluster.running)
                 ),
             )
-            raised = process.machine.local.incarnation
+            raised = local.incarnation
             self._expect(raised == incarnation + 1, f"{member} refuted {incarnation} by {raised}")
 
     def broken_links(self) -> None:
@@ -369,6 +369,7 @@ class ScriptedRun:
         """A node that was cut off is found again even if only streams get through."""
         cluster = self._cluster
         (apart,) = self._pick(1)
+        table = cluster.processes[apart].machine.table
         others = [key for key in self._running_keys if key != apart]
         with (
             cluster.cut([apart], others, packets_only=True),
@@ -378,14 +379,14 @@ class ScriptedRun:
                 self._expect_within(
                     10 * self._detection_limit,
                     f"{apart} is alone",
-                    lambda: not cluster.processes[apart].machine.table.anyone_else,
+                    lambda: not table.anyone_else,
                 )
                 # Streams that were opened before would still get through.
                 cluster.pass_time(cluster.config.gossip.tcp_timeout)
             self._expect_within(
                 3 * cluster.config.reconnect_interval,
                 f"{apart} meets another node",
-                lambda: cluster.processes[apart].machine.table.anyone_else,
+                lambda: table.anyone_else,
             )
         self._expect_back(apart, 30.0)
 

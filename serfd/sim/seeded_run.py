@@ -16,6 +16,7 @@ from serfd.config.durations import Seconds
 from serfd.config.settings import PROFILES, Config
 from serfd.events import Status
 from serfd.sim import checks
+from serfd.sim.agenda import Step
 from serfd.sim.cluster import Cluster
 from serfd.sim.faults import Fault, Kind, draw_faults
 from serfd.sim.inflict import inflict
@@ -102,12 +103,12 @@ def play(
         began_at = cluster.now
         for fault in faults:
             cluster.after(fault.at, inflict, cluster, fault, traffic)
-        for _ in range(int(seconds / EVENT_EVERY)):
-            cluster.after(rng.uniform(0, seconds), traffic.send_event)
-        for _ in range(int(seconds / QUERY_EVERY)):
-            cluster.after(rng.uniform(0, seconds), traffic.ask)
-        for _ in range(0 if seed % 2 else int(seconds / SERVICES_EVERY)):
-            cluster.after(rng.uniform(0, seconds), traffic.change_services)
+        intervals: dict[Step, float] = {traffic.send_event: EVENT_EVERY, traffic.ask: QUERY_EVERY}
+        if seed % 2 == 0:
+            intervals[traffic.change_services] = SERVICES_EVERY
+        for step, interval in intervals.items():
+            for _ in range(int(seconds / interval)):
+                cluster.after(rng.uniform(0, seconds), step)
         cluster.run(max([seconds, *(_surely_over_after(fault, config) for fault in faults)]))
         limit = seconds + QUIET_AFTER
         cluster.run_until(lambda: cluster.quiet_for >= QUIET_AFTER, limit=limit)

@@ -31,7 +31,7 @@ class Episode:
 
     first: Happening
     last_report_at: float
-    seen_by: list[str]
+    reports: int
     excuse: str
     """The fault that excuses an accusation; empty if any of the nodes has no excuse."""
 
@@ -75,11 +75,11 @@ class Timeline:
         if episode is not None and time - episode.last_report_at <= GAP:
             episode.last_report_at = time
             episode.excuse = excuse and episode.excuse
-            episode.seen_by.append(who)
+            episode.reports += 1
             return
         if episode is not None:
             self._close(episode)
-        self._open_episodes[what, about] = Episode(happening, time, [who], excuse)
+        self._open_episodes[what, about] = Episode(happening, time, reports=1, excuse=excuse)
 
     def _excuse(self, accusation: Happening) -> str:
         spell = self._truth.excuse(accusation.who, accusation.about, accusation.time)
@@ -91,8 +91,8 @@ class Timeline:
         """Add the line for a finished episode, and count the episode if it is an accusation."""
         time, who, what, about = episode.first
         line = f"{about} {_SEEN_BY_MANY[what]}, says {who}"
-        if len(episode.seen_by) > 1:
-            line += f"; {len(episode.seen_by)} say so by {episode.last_report_at:.3f}"
+        if episode.reports > 1:
+            line += f"; {episode.reports} say so by {episode.last_report_at:.3f}"
         kind = _ACCUSATIONS.get(what)
         if kind is not None:
             self.accusations[kind] += 1
