@@ -22,39 +22,35 @@ def monitor(given: Parsed) -> str:
     """Print events and log lines as they come."""
     as_json = wants_json(given)
     write_event, write_log = (event_json, log_json) if as_json else (event_text, log_text)
-    client = connect(given)
     streams: list[int] = []
-    try:
-        with agent_errors("Error starting stream: "):
-            streams.append(client.start("stream", {"Type": "*"}))
-        streams.append(client.start("monitor", {"LogLevel": given.text("log-level", "INFO")}))
-        for stream, record in _records(client, "monitor"):
-            say(render(write_event if stream == streams[0] else write_log, record))
-    except KeyboardInterrupt:
-        stop_streams(client, streams)
-    finally:
-        client.close()
+    with connect(given) as client:
+        try:
+            with agent_errors("Error starting stream: "):
+                streams.append(client.start("stream", {"Type": "*"}))
+            streams.append(client.start("monitor", {"LogLevel": given.text("log-level", "INFO")}))
+            for stream, record in _records(client, "monitor"):
+                say(render(write_event if stream == streams[0] else write_log, record))
+        except KeyboardInterrupt:
+            stop_streams(client, streams)
     return ""
 
 
 def watch(given: Parsed) -> str:
     """Print all members, then their changes as they come."""
     write = change_json if wants_json(given) else change_text
-    client = connect(given)
     streams: list[int] = []
-    try:
-        with agent_errors("Error starting stream: "):
-            streams.append(client.start("stream", {"Type": CHANGES}))
-        now = strftime("%Y-%m-%d %H:%M:%S")
-        for member in sorted(client.members(), key=lambda member: str(member.get("Name"))):
-            as_change = {"Event": member.get("Status"), "Members": [member]}
-            say(render(write, now, as_change))
-        for _, record in _records(client, "watch"):
-            say(render(write, strftime("%Y-%m-%d %H:%M:%S"), record))
-    except KeyboardInterrupt:
-        stop_streams(client, streams)
-    finally:
-        client.close()
+    with connect(given) as client:
+        try:
+            with agent_errors("Error starting stream: "):
+                streams.append(client.start("stream", {"Type": CHANGES}))
+            now = strftime("%Y-%m-%d %H:%M:%S")
+            for member in sorted(client.members(), key=lambda member: str(member.get("Name"))):
+                as_change = {"Event": member.get("Status"), "Members": [member]}
+                say(render(write, now, as_change))
+            for _, record in _records(client, "watch"):
+                say(render(write, strftime("%Y-%m-%d %H:%M:%S"), record))
+        except KeyboardInterrupt:
+            stop_streams(client, streams)
     return ""
 
 
