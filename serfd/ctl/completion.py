@@ -14,6 +14,7 @@ _MEMBER_PLACEHOLDER = "NODE"
 
 _PATH_PLACEHOLDERS = ("FILE", "DIR")
 _BASH_FILES = "compopt -o default"
+_ZSH_ESCAPES = str.maketrans({"[": "\\[", "]": "\\]", ":": "\\:", "\\": "\\\\", "'": "'\\''"})
 
 _LIST_MEMBERS = (
     "serfctl members -rpc-timeout 2s 2>/dev/null </dev/null "
@@ -198,11 +199,10 @@ def _bash_words(option: Option) -> str:
 
 def _zsh_escaped(text: str) -> str:
     """Escape a description within a zsh specification in single quotes."""
-    special = "".join(["\\" + char if char in "[]:\\" else char for char in text])
-    return special.replace("'", "'\\''")
+    return text.translate(_ZSH_ESCAPES)
 
 
 def _fish_quoted(text: str) -> str:
     """Quote a description for fish."""
-    escaped = "".join(["\\" + char if char in "'\\" else char for char in text])
+    escaped = text.replace("\\", "\\\\").replace("'", "\\'")
     return f"'{escaped}'"

@@ -115,11 +115,10 @@ class Interpreter:
         """Carry out the effects of a node, and record how its state changed."""
         if process.end is not None:
             return
-        if effects := process.node.take_effects():
-            for effect in effects:
-                self._carry_out(process, effect)
-            if not process.is_running:
-                return
+        for effect in process.node.take_effects():
+            self._carry_out(process, effect)
+        if not process.is_running:
+            return
         # The process keeps what was last seen, so that only changes are recorded.
         memberlist = process.machine
         if memberlist.suspects or process.suspects:
@@ -213,9 +212,9 @@ class Interpreter:
         """
         trace = partial(self.record.effect, process)
         match effect:
-            case SendPacket():
-                trace(b"p", effect.data)
-                self._send(process, effect.data, effect.to)
+            case SendPacket(data, to):
+                trace(b"p", data)
+                self._send(process, data, to)
             case Emit(event):
                 trace(b"e", repr(event).encode())
                 self._emit(process, event)

@@ -32,9 +32,9 @@ class PluginLog(logging.Handler):
     @contextmanager
     def attached(self) -> Iterator["PluginLog"]:
         """Receive log records, from DEBUG on, until the block ends."""
-        loggers = [logging.getLogger(name) for name in (_HOST_LOGGER, _PLUGIN_LOGGER)]
+        loggers = map(logging.getLogger, (_HOST_LOGGER, _PLUGIN_LOGGER))
         levels = {logger: logger.level for logger in loggers}
-        for logger in loggers:
+        for logger in levels:
             logger.addHandler(self)
             logger.setLevel(logging.DEBUG)
         try:

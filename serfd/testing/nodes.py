@@ -57,21 +57,21 @@ class Nodes:
     def met(self, process: Process) -> bool:
         """Whether the node and all its peers see each other alive."""
         return self.all_see(process, Status.ALIVE) and all(
-            self.sees(process, other, Status.ALIVE) for other in self.peers(process)
+            _sees(process, other, Status.ALIVE) for other in self.peers(process)
         )
 
     def parted(self, island: Collection[str]) -> bool:
         """Whether the nodes named in `island` and all others see each other as failed."""
         inside = self.in_cluster()
         return all(
-            self.sees(one, other, Status.FAILED)
+            _sees(one, other, Status.FAILED)
             for one, other in permutations(inside, 2)
             if (one.key in island) != (other.key in island)
         )
 
     def all_see(self, process: Process, status: Status) -> bool:
         """Whether all peers of this node see it in this status."""
-        return all(self.sees(other, process, status) for other in self.peers(process))
+        return all(_sees(other, process, status) for other in self.peers(process))
 
     def all_agree_on(self, process: Process, facts: Callable[[Member], object]) -> bool:
         """Whether all peers of this node see these facts about it as it does."""
@@ -81,8 +81,8 @@ class Nodes:
             member is not None and facts(member) == facts(own) for member in seen
         )
 
-    @staticmethod
-    def sees(one: Process, other: Process, status: Status) -> bool:
-        """Whether one node sees another in this status."""
-        seen = one.node.member(other.name)
-        return seen is not None and seen.status is status
+
+def _sees(one: Process, other: Process, status: Status) -> bool:
+    """Whether one node sees another in this status."""
+    seen = one.node.member(other.name)
+    return seen is not None and seen.status is status

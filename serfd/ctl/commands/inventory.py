@@ -68,7 +68,6 @@ def inventory_of(
     """Return the groups, the variables of each host, and descriptions of what was left out."""
     hosts: dict[str, Any] = {}
     left_out = []
-    everybody: list[str] = []
     by_status: dict[str, list[str]] = {}
     by_tag: dict[str, dict[str, list[str]]] = {}
     """For each group the tags that have its name, usually one, with their hosts."""
@@ -94,9 +93,8 @@ def inventory_of(
             group = _group("tag", key, value) if value else _group("tag", key)
             by_tag.setdefault(group, {}).setdefault(f"{key}={value}", []).append(name)
         hosts[name] = {"ansible_host": address, "serf_status": _unsafe(status), "serf_tags": tags}
-        everybody.append(name)
         by_status.setdefault(_group("status", status), []).append(name)
-    groups = {ALL_MEMBERS: everybody, **dict(sorted(by_status.items()))}
+    groups = {ALL_MEMBERS: list(hosts), **dict(sorted(by_status.items()))}
     for group, found in sorted(by_tag.items()):
         if len(found) == 1:
             (groups[group],) = found.values()

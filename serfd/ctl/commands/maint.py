@@ -118,8 +118,7 @@ def _request(given: Parsed) -> Request[Any, Any]:
     if node := given.text("node"):
         user = os.environ.get("SUDO_USER") or os.environ.get("USER", "")
         fields = {"By": user, "Enable": enable, "Node": node, "Wait": given.flag("wait")}
-        command = "member-maintenance" + ("-until-gone" if given.flag("until-gone") else "")
-        request.command = command
+        request.command = "member-maintenance" + ("-until-gone" if given.flag("until-gone") else "")
         request.body = {**(request.body or {}), **fields}
     return _with_sudo_user(request)
 
