@@ -17,9 +17,6 @@ from .yielding import Yielding
 QUESTIONS_RATE = 100
 """The most members per second that begin to ask one member whether it posts. The further back a
 member is ranked, the longer it waits."""
-CLAIM_QUESTIONS = 3
-"""How many times in one `answer_time` a member that is about to post asks one that does not
-answer. A question may be lost, or ignored by a member that does not yet list the asker as alive."""
 NEXT_MAX = 3
 """Before a node posts, it asks this many members ranked after it whether they already do."""
 UNAWARE_MAX = 8

@@ -1,7 +1,7 @@
 """How the webhook's times must relate. Each may change, as long as these hold."""
 
 from plugins.webhook import timing as t
-from plugins.webhook.peers import CLAIM_QUESTIONS
+from plugins.webhook.questions import CLAIM_QUESTIONS
 from serfd.hooks._bundled import LAN_ANSWER_TIME
 
 
