@@ -63,7 +63,8 @@ class HostRollout:
         self._limits = time_limits(job, len(self.slot.roster))
         self._began_at = agent.reactor.seconds()
         self._step = Step.WAITING
-        self._withdrawal = self.withdrawals.new(self.run.id, self.run.name)
+        self._withdrawal: Withdrawal
+        """This deploy's own, from the step DRAINING on."""
         self._left_before: Sequence[Withdrawal] = self.withdrawals.of(self._service)
         """The withdrawals of the service that earlier deploys have left on this member."""
         # Without repairs, after a failure on n2, the deploy that brings the fix could never drain
@@ -89,7 +90,7 @@ class HostRollout:
         )
         self.is_catch_up = self.reporter.is_catch_up
         """Whether this member is making up for a deploy that it has missed, as `converge` asks."""
-        self._watches_stability = not self.reporter.is_catch_up
+        self._watches_stability = not self.is_catch_up
         self._said_at = 0.0
         self._deadline = Timer.in_plugin(agent, self._overdue)
         self._say_wait_timer = Timer.in_plugin(agent, lambda: self._say(self._awaited_text))
