@@ -193,7 +193,7 @@ class Plugin:
             *Cluster(self._streams).routes(),
         ]
         if settings.consul is not None:
-            reads.routes += Consul(agent, self._directory, settings.consul).routes()
+            reads.routes += Consul(agent, self._directory, settings.consul.datacenter).routes()
             reads.routes += consul_registration.ROUTES
         files = assets.load() if settings.ui else {}
         service = HttpService(

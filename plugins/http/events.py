@@ -8,6 +8,7 @@ that it has, and gets the records that it missed. If they are no longer stored, 
 import re
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import cache
 from typing import Any, NamedTuple
 
 from serfd.hooks import Agent, HttpAnswer, HttpRequest, HttpStream, Timer
@@ -190,7 +191,8 @@ class EventLog:
         self._records: deque[Record] = deque()
         self._size = 0
         self._last = 0
-        self._follow_services: Callable[[], object] | None = follow_services
+        self._follow_services = cache(follow_services)
+        """Only its first call has an effect."""
         self._followers: dict[HttpStream, tuple[Types, Format, Caller]] = {}
         """For each stream, what it wants, its format, and its client."""
 
@@ -254,9 +256,8 @@ class EventLog:
             snapshot: the list of members, which such a client gets after the past events.
             caller: decides which payloads it gets.
         """
-        if SERVICE_CHANGED in wanted.wanted and self._follow_services is not None:
+        if SERVICE_CHANGED in wanted.wanted:
             self._follow_services()
-            self._follow_services = None
         missed = self._missed(since) if since else None
         past = self._records if missed is None else missed
         first = [

@@ -4,7 +4,7 @@ tests/golden/consul.json has the answers of a real Consul that these are compare
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import InitVar, dataclass
+from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -84,10 +84,10 @@ class Consul:
 
     agent: Agent
     directory: Directory
-    settings: InitVar[ConsulSettings]
+    dc: str
+    """The name of the datacenter."""
 
-    def __post_init__(self, settings: ConsulSettings) -> None:
-        self._dc = settings.datacenter
+    def __post_init__(self) -> None:
         self.directory.listings.topics_of = topics_of
 
     def routes(self) -> list[Route]:
@@ -111,7 +111,7 @@ class Consul:
             ("agent/service/{id}", self._own_service, _HASH, Json, "one of this node's services"),
             ("agent/health/service/id/{id}", self._own_health, _FORMAT, Json, "local health"),
             ("agent/health/service/name/{name}", self._own_health, _FORMAT, many, "local health"),
-            ("catalog/datacenters", lambda _: answer_json([self._dc]), {}, list[str], "this one"),
+            ("catalog/datacenters", lambda _: answer_json([self.dc]), {}, list[str], "this one"),
             ("status/leader", lambda _: answer_json(self._leader), {}, str, "this node's address"),
             ("status/peers", lambda _: answer_json([self._leader]), {}, list[str], "this node"),
             *((row[0], partial(self._list, row[1]), *row[2:]) for row in lists),
@@ -141,7 +141,7 @@ class Consul:
     def _me(self, call: Call) -> HttpAnswer:
         me = self.agent.me
         config = {
-            "Datacenter": self._dc,
+            "Datacenter": self.dc,
             "NodeName": me.name,
             "NodeID": encoding.node_id(me),
             "Server": False,
@@ -209,8 +209,8 @@ class Consul:
         return Listing(lambda member: json_of(encoding.gossip_member(member)), needs_trust=False)
 
     def _nodes(self, call: Call) -> Listing:
-        matches = filter_of(call, encoding.node(self.agent.me, self._dc))
-        encode = _encoder(call, lambda member: filter(matches, [encoding.node(member, self._dc)]))
+        matches = filter_of(call, encoding.node(self.agent.me, self.dc))
+        encode = _encoder(call, lambda member: filter(matches, [encoding.node(member, self.dc)]))
         return Listing(encode, has_remembered=True, topics=_tables(call, Table.NODES))
 
     def _node(self, call: Call) -> Listing:
@@ -221,7 +221,7 @@ class Consul:
         def entries(member: Member) -> list[Json]:
             by_id = self._by_id(member, matches)
             services = list(by_id.values()) if is_list else by_id
-            return [{"Node": encoding.node(member, self._dc), "Services": services}]
+            return [{"Node": encoding.node(member, self.dc), "Services": services}]
 
         return Listing(
             _encoder(call, entries),
@@ -232,7 +232,7 @@ class Consul:
         )
 
     def _services(self, call: Call) -> Listing:
-        entries = self._instances(call, partial(encoding.catalog_entry, datacenter=self._dc))
+        entries = self._instances(call, partial(encoding.catalog_entry, datacenter=self.dc))
 
         def tags(member: Member) -> list[tuple[str, Sequence[str]]]:
             return [(entry["ServiceName"], entry["ServiceTags"]) for entry in entries(member)]
@@ -247,13 +247,13 @@ class Consul:
         return Listing(_encoder(call, tags), assemble, has_remembered=True, topics=topics)
 
     def _service(self, call: Call) -> Listing:
-        entries = self._instances(call, partial(encoding.catalog_entry, datacenter=self._dc))
+        entries = self._instances(call, partial(encoding.catalog_entry, datacenter=self.dc))
         return self._of_instances(call, entries)
 
     def _health(self, call: Call) -> Listing:
         def entry(member: Member, service: Service) -> Json:
             return {
-                "Node": encoding.node(member, self._dc),
+                "Node": encoding.node(member, self.dc),
                 "Service": encoding.instance(member, service),
                 "Checks": encoding.node_checks(member) + encoding.service_checks(member, service),
             }
@@ -332,8 +332,8 @@ class Consul:
             index = call.option("index")
             near = self._near(call)
             options = repr([option for option in call.options.items() if option[0] not in _COMMON])
-            if call.option("dc").lower() not in ("", self._dc.lower()):
-                raise Refused(500, "No path to datacenter", hint=f"this is {self._dc!r}")
+            if call.option("dc").lower() not in ("", self.dc.lower()):
+                raise Refused(500, "No path to datacenter", hint=f"this is {self.dc!r}")
         if index:
             seconds = _wait_time(call)
 
