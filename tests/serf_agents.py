@@ -6,7 +6,7 @@ from serfd.protocol.wire.serf_messages import after_tags
 def acks_only(cluster, name):
     """Let a member answer ballots and questions like any ping."""
     memberlist = cluster.simulation.processes[name].node.memberlist
-    memberlist.votes.answer = memberlist._question = memberlist.prober.answer_ping
+    memberlist.votes.answer = memberlist.questions.received = memberlist.prober.answer_ping
 
 
 def as_serf_agent(cluster, name):
