@@ -130,6 +130,10 @@ class Reads:
 
     # Members.
 
+    def members(self, call: Call) -> Response:
+        """Return the selected members."""
+        return self.directory.members(call)
+
     def member(self, call: Call) -> HttpAnswer:
         """Return one member."""
         return answer_json(self.directory.describe(member_named(self.agent, *call.values)))

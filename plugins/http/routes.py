@@ -61,7 +61,7 @@ def all_routes(reads: Reads, writes: Writes) -> list[Route]:
             returns=models.NodeStatus,
         ),
         Route(
-            "GET", "/v1/members", _READ, reads.directory.members,
+            "GET", "/v1/members", _READ, reads.members,
             "The members, sorted by name",
             options=LISTING, returns=models.MemberList,
         ),
