@@ -11,11 +11,12 @@ from datetime import date, datetime, time
 from enum import Enum
 from functools import cache, partial, reduce
 from importlib import import_module
+from operator import attrgetter
 from pathlib import Path, PurePath
 from typing import Any, NamedTuple
 
 import msgpack
-from msgspec import Struct, structs
+from msgspec import Struct
 
 from serfd.config.outside import OutsideText
 
@@ -142,8 +143,9 @@ def _form(kind: Any) -> _Form | None:
     if issubclass(kind, Struct) and kind.__struct_config__.eq:
         names = kind.__struct_fields__
         # A struct without keyword-only fields can be rebuilt from positional arguments.
-        if names == kind.__match_args__:
-            return _Form(structs.astuple, kind)
+        # `attrgetter` leaves out a subclass's fields, but makes no tuple of a single one.
+        if len(names) > 1 and names == kind.__match_args__:
+            return _Form(attrgetter(*names), kind)
     elif dataclasses.is_dataclass(kind) and kind.__eq__ is not object.__eq__:
         names = tuple(field.name for field in dataclasses.fields(kind))
     else:

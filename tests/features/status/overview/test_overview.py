@@ -44,11 +44,12 @@ def test_equal_problems_are_one_entry_and_end_with_their_cause(site):
     assert status_on(site, "n3").problems[1:] == [expected]
 
 
-def test_a_problem_of_a_plugins_own_class_is_listed_without_its_further_fields(site):
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_problem_of_a_plugins_own_class_is_listed_without_its_further_fields(site, own_process):
     class Numbered(NodeProblem, frozen=True):
         code: int = 0
 
-    site = site(1)
+    site = site(1, own_process=own_process)
     site.agent("n1").report_problem(Numbered("file", DISK.cause, DISK.remedy, code=28))
     assert [each.cause for each in status_on(site).problems] == [DISK.cause]
 
