@@ -46,9 +46,9 @@ class Overview:
         self._topic = LongTopic(agent, "/status", LongQuestion, MemberReport, self._reply)
         self.read = SharedSurvey(self._survey).read
         """Returns the cluster's status. Silent members delay it by about a second in all."""
-        past_deploys = DeploySurvey(agent)
-        self.read_deploys = past_deploys.read
-        self.report_deploys = past_deploys.report
+        self._past_deploys = DeploySurvey(agent)
+        self.read_deploys = self._past_deploys.read
+        self.report_deploys = self._past_deploys.report
         self._reminders = LongTopic(
             agent, "/reminders", LongQuestion, list[str], self._own_reminders
         )
