@@ -139,7 +139,7 @@ def test_repetitions_do_not_start_a_slow_coroutine_again(adders):
         ("1 + 2", {}, "does not suit its topic: Expected `object`, got `str`"),
         (Sum([1] * 1024), {}, "has 1036 bytes, expected at most 1024"),
         (Sum([]), {"timeout": 0}, "timeout is 0 s"),
-        (Sum([]), {"interval": float("nan")}, "interval is nan s"),
+        (Sum([]), {"interval": float("nan")}, "interval is nan, expected a number of seconds"),
     ],
 )
 def test_an_invalid_question_is_refused_at_once(adders, question, options, complaint):
