@@ -4,7 +4,7 @@ All of them compute the same order for an event, and one order for all problems.
 able to post is called the reporter.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 
 from serfd.hooks import Agent, Rendezvous, Status
@@ -22,6 +22,11 @@ NEXT_MAX = 3
 UNAWARE_MAX = 8
 """When this many members have turned out not to post, a node stops asking those ranked before it,
 and prepares to post itself."""
+
+
+def place_in(order: Sequence[str], name: str) -> int:
+    """Return how many members rank before this one; all of them if it is not in the order."""
+    return order.index(name) if name in order else len(order)
 
 
 class Peers:
