@@ -4,6 +4,7 @@ from datetime import datetime
 
 import pytest
 
+from serfd.testing import virtual_machine
 from tests.plugin_host.dead_letters.operating import Operator
 from tests.plugins.webhook.webhook_host import posted, send, webhook
 
@@ -199,6 +200,22 @@ def test_a_change_that_is_combined_with_older_ones_waits_as_long_and_is_not_back
     (post,) = receiver.posts()
     assert post["members"][-1]["name"] == "n5"
     assert datetime.fromisoformat(post["time"]).timestamp() >= alive_at
+
+
+def test_a_change_is_not_postdated_after_the_clock_was_set_back(load, receiver, monkeypatch):
+    cluster = load(2, ["member-update"], once=False)
+    cluster.unload("webhook", on=["n2"])
+    cluster.run(40)
+    receiver.posts()
+    monkeypatch.setattr(virtual_machine, "EPOCH", virtual_machine.EPOCH - 7200)
+    now = cluster.simulation.now
+    for process in cluster.simulation.processes.values():
+        process.node.clock_read(now, virtual_machine.EPOCH + now)
+    cluster.update_tags("n2", role="db")
+    cluster.run(20)
+    (post,) = receiver.posts()
+    posted_by = cluster.plugin("webhook")._agent.wall_clock()
+    assert posted_by - 60 < datetime.fromisoformat(post["time"]).timestamp() <= posted_by
 
 
 @pytest.mark.parametrize("once", [False, True])
