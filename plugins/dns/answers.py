@@ -138,8 +138,18 @@ class Responder:
 
     def _answer(self, request: Request, found: Found, size: int, *, may_recurse: bool) -> Answer:
         has_addresses = request.kind in ADDRESSES or request.kind == Kind.ANY
-        answers_max = self._addresses_max if has_addresses else 0
-        return Answer(request, found, size=size, answers_max=answers_max, may_recurse=may_recurse)
+        return Answer(
+            request,
+            found.code,
+            size=size,
+            aliases=found.aliases,
+            answers=found.answers,
+            answers_max=self._addresses_max if has_addresses else 0,
+            additional=found.additional,
+            authority=found.authority,
+            is_own=found.is_own,
+            may_recurse=may_recurse,
+        )
 
     def _find_locally(self, request: Request) -> Found:
         if request.edns is not None and request.edns.version:

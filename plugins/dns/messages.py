@@ -7,10 +7,7 @@ in every answer. So an answer can leave out some of its other records, or start 
 import struct
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
-
-if TYPE_CHECKING:
-    from .records import Found
+from typing import NamedTuple, TypeAlias
 
 Name: TypeAlias = tuple[bytes, ...]
 """The labels of a domain name, in lower case: `(b"web1", b"node", b"serf", b"internal")`."""
@@ -246,23 +243,32 @@ class Answer:
     def __init__(
         self,
         request: Request,
-        found: "Found",
+        code: Code,
         *,
         size: int,
+        aliases: Sequence[bytes] = (),
+        answers: Section = EMPTY,
         answers_max: int = 0,
+        authority: bytes = b"",
+        additional: Section = EMPTY,
+        is_own: bool = True,
         may_recurse: bool = False,
     ) -> None:
         """Choose the records that fit into `size` bytes.
 
         Args:
             request: the query.
-            found: the response code and the records. The additional ones are left out first: only
-                an answer that lacks one of the records asked for is marked as truncated.
+            code: the response code.
             size: how many bytes the message may have.
-            answers_max: how many records asked for are enough, even if fewer fit; 0: only all.
+            aliases: the CNAME records that lead to `answers`.
+            answers: the records asked for.
+            answers_max: how many of them are enough, even if fewer fit; 0: only all.
+            authority: the SOA record of an answer without records.
+            additional: the addresses of names in `answers`, in the same order. They are left out
+                first: only an answer that lacks one of `answers` is marked as truncated.
+            is_own: whether the question's name is one of serfd's.
             may_recurse: whether the client may ask for other names too.
         """
-        code, answers, additional, authority, aliases, _, is_own = found
         edns = b"" if request.edns is None else opt(code, request.edns)
         chain = b"".join(aliases)
         room = size - _QUESTION_AT - len(request.question + chain + authority + edns)

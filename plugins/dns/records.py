@@ -53,9 +53,7 @@ class Found(NamedTuple):
     code: Code
     answers: Section = EMPTY
     additional: Section = EMPTY
-    """The addresses of names in `answers`, in the same order."""
     authority: bytes = b""
-    """The SOA record of an answer without records."""
     aliases: Sequence[bytes] = ()
     """The CNAME records before `answers`."""
     unfinished: Aliases | None = None
