@@ -1,8 +1,7 @@
 # `make run` and `make test` set up everything they need. `make` alone lists all commands.
 
-# The first of these that is new enough. To choose another: make PYTHON=python3.12
-PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3.14 python3.15 python3; do \
-	$$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$p && break; done)
+# To choose another: make PYTHON=/usr/local/bin/python3.15
+PYTHON ?= python3.15
 BIN := .venv/bin
 # The latest release.
 RELEASE ?= c46e51b9
@@ -40,7 +39,7 @@ check: static  ## format, lint, types and the fast tests: what you run all day
 test: .venv/dev  ## format, lint, types, the fast tests, and the short ones of real daemons
 	@scripts/stages $(TEST_STAGES)
 
-ci: compiled  ## what .ci/run runs: the same with all cases, slow tests, regressions, other versions, some real programs
+ci: compiled  ## what .ci/run runs: the same with all cases, slow tests, regressions, some real programs
 	@scripts/stages $(CI_STAGES)
 
 test-all: compiled  ## every test; needs root, and the programs that .ci/run installs
@@ -60,7 +59,7 @@ man: .venv/docs  ## build the man pages, build/man
 	$(SPHINX) -b man . build/man
 
 clean:  ## remove the environment and everything that was built
-	rm -rf .venv .venv-lowest .venv-newest build dist htmlcov .coverage .hypothesis
+	rm -rf .venv build dist htmlcov .coverage .hypothesis
 	rm -rf .mypy_cache .pytest_cache .ruff_cache .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
@@ -81,8 +80,8 @@ types: .venv/dev
 # If google-re2 has no wheel, serfd is installed without `patterns`: building it needs a C++ toolchain.
 
 .venv/run: pyproject.toml
-	@"$(PYTHON)" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { \
-		echo 'serfd needs Python 3.11 or newer$(and $(PYTHON),; `$(PYTHON)` is not).' \
+	@"$(PYTHON)" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null || { \
+		echo 'serfd needs Python 3.15 or newer; `$(PYTHON)` is not.' \
 		'Install it, or specify its path: make PYTHON=...' >&2; exit 1; }
 	@echo 'Installing serfd and its libraries into .venv. This can take a minute.'
 	@$(PYTHON) -m venv --clear .venv

@@ -27,9 +27,9 @@ jobs:
           || '["ci"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 45 }}
-    # .ci/run needs Debian and root. The tests create network namespaces, and leave orphans to init.
+    # .ci/run needs Debian, Python 3.15 and root. The tests create network namespaces, and leave orphans to init.
     container:
-      image: debian:12
+      image: python:3.15-slim-bookworm
       options: --privileged --init
     steps:
       # Without git, the next step would download only the files.
@@ -42,7 +42,7 @@ jobs:
         with:
           fetch-depth: 0  # the tests of a mixed cluster take the last release from the history
           persist-credentials: false
-      # With it, .ci/run also tests the newest Python.
+      # With it, .ci/run also installs the programs that Debian lacks.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
