@@ -77,7 +77,7 @@ class Agent:
             self.end()
             raise
 
-    def __enter__(self) -> "Agent":
+    def __enter__(self) -> Agent:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -89,14 +89,14 @@ class Agent:
             client = Connection(self.rpc)
             self.connected_at = time.monotonic()
             client.call("stats", None)
-        except (OSError, SerfError):  # not up yet; `until` limits the wait
+        except OSError, SerfError:  # not up yet; `until` limits the wait
             return None
         return client
 
     def count(self, key: str = "members") -> int:
         return int(self.client.call("stats", None)["serf"][key])
 
-    def join(self, other: "Agent") -> None:
+    def join(self, other: Agent) -> None:
         self.client.call("join", {"Existing": [other.addr], "Replay": False})
 
     def cpu(self) -> float:
@@ -168,7 +168,7 @@ class Streams:
         self._thread = threading.Thread(target=self._read, daemon=True)
         self._thread.start()
 
-    def __enter__(self) -> "Streams":
+    def __enter__(self) -> Streams:
         return self
 
     def __exit__(self, *_: object) -> None:

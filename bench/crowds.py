@@ -81,7 +81,7 @@ class Crowd:
         self._thread = threading.Thread(target=self._serve)
         self._thread.start()
 
-    def __enter__(self) -> "Crowd":
+    def __enter__(self) -> Crowd:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -163,7 +163,7 @@ class Machine:
             return (self.folder / "lb.conf").read_text().count(":8080") == 3
         return False
 
-    def _serfctl(self, *arguments: str) -> "subprocess.CompletedProcess[str]":
+    def _serfctl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = [*self.host.prefix, str(BIN / "serfctl"), *arguments]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
@@ -193,7 +193,7 @@ class Site:
         until(lambda: self.balancers[0].host.has(ADDRESS), "lb1 has the address", every=0.1)
         time.sleep(2)
 
-    def requests_during(self, work: Callable[["Site"], None]) -> list[http_load.Request]:
+    def requests_during(self, work: Callable[[Site], None]) -> list[http_load.Request]:
         """Return the requests that begin during the work."""
         path = self.folder / f"{work.__name__}.requests"
         command = [sys.executable, http_load.__file__, "send", ADDRESS, "80", str(RATE)]

@@ -52,7 +52,7 @@ class Crowd:
         self._udp.bind(("127.0.0.1", self._port))
         threading.Thread(target=self._tcp.serve_forever, daemon=True).start()
 
-    def __enter__(self) -> "Crowd":
+    def __enter__(self) -> Crowd:
         return self
 
     def __exit__(self, *_: object) -> None:

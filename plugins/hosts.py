@@ -44,7 +44,7 @@ class Plugin(FilePlugin):
                     f"domain is {self.domain!r}, expected a domain such as 'cluster.local'"
                 )
 
-    def renderer(self, settings: Settings) -> "Block":
+    def renderer(self, settings: Settings) -> Block:
         agent = self.agent
         return Block(
             agent.plugin, settings.domain, allow_empty=settings.allow_empty, log=agent.logger

@@ -116,7 +116,7 @@ class Plugin:
         """Return why this node is not ready; empty if it is."""
         return why_not_ready(self._agent, members_min=self._settings.members_min)
 
-    def figures(self) -> "Figures":
+    def figures(self) -> Figures:
         """Return a snapshot of all metrics."""
         return Figures(self._agent, is_ready=not self.reason())
 
@@ -316,7 +316,7 @@ class Figures(Collector):
         yield from found.families()
         yield from ProcessCollector(registry=None).collect()
 
-    def _add_daemon_metrics(self, found: "Found") -> None:
+    def _add_daemon_metrics(self, found: Found) -> None:
         """Add the daemon's counters, gauges and samples that `METRICS` lists."""
         numbers = {**self._counters, **self._gauges}
         for name, family in _OF_METRICS.items():
@@ -337,7 +337,7 @@ class Figures(Collector):
                 if name.startswith(prefix):
                     found.put(family.name, (name.removeprefix(prefix),), value)
 
-    def _add_plugin_metrics(self, found: "Found") -> None:
+    def _add_plugin_metrics(self, found: Found) -> None:
         """Add the metrics that plugins have recorded under names of their own."""
         for name, value in self._counters.items():
             if name.startswith(_PLUGINS):

@@ -64,7 +64,7 @@ class Plugin(FilePlugin):
         watch = agent.watch(is_alive, self._living_changed, trusted=False)
         self._living = _names_by_address(watch.members)
 
-    def renderer(self, settings: Settings) -> "Targets":
+    def renderer(self, settings: Settings) -> Targets:
         agent = self.agent
         return Targets(settings, agent.logger, lambda: agent.catalog, lambda: self._living)
 

@@ -155,7 +155,7 @@ class AgentProcess:
         return self.process.pid
 
     @property
-    def process(self) -> "subprocess.Popen[bytes]":
+    def process(self) -> subprocess.Popen[bytes]:
         assert self._process is not None, f"{self.name} was never started"
         return self._process
 
@@ -259,7 +259,7 @@ class AgentProcess:
 
     # Actions.
 
-    def join(self, other: "AgentProcess") -> int:
+    def join(self, other: AgentProcess) -> int:
         """Return how many nodes answered. Raises RpcError if none did."""
         with self.client() as client:
             return client.join([other.bind])

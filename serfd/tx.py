@@ -77,7 +77,7 @@ class Cluster(FullClusterAgent):
         """Return the events from now on, for one reader."""
         return self._node.events(as_deferred)
 
-    def close(self, *, leave: bool = True) -> "Deferred[None]":
+    def close(self, *, leave: bool = True) -> Deferred[None]:
         """Leave the cluster, and close all sockets. Fires when they are closed.
 
         Without `leave` the others see this node as failed, until it is back. Cancelling the

@@ -41,7 +41,7 @@ class Authority:
         folder: Path,
         name: str = "authority",
         *,
-        over: "Authority | None" = None,
+        over: Authority | None = None,
         has_key_usage: bool = True,
     ) -> None:
         """`over` signs this authority's certificate; without it, the authority signs its own."""
@@ -58,7 +58,7 @@ class Authority:
         certificate = builder.sign(signer._key, hashes.SHA256())
         self.file.write_bytes(certificate.public_bytes(Encoding.PEM))
 
-    def delegate(self, name: str) -> "Authority":
+    def delegate(self, name: str) -> Authority:
         """Create an intermediate authority, signed by this one."""
         return Authority(self._folder, name, over=self)
 

@@ -15,7 +15,7 @@ class Membership(Service):
         key, seeds = os.environ["CLUSTER_KEY"], ["10.0.0.1:7946"]
         self.cluster = Cluster(reactor, "app1", bind="0.0.0.0:7947", key=key, retry_join=seeds)
 
-    def stopService(self) -> "Deferred[None]":
+    def stopService(self) -> Deferred[None]:
         super().stopService()
         return self.cluster.close()
 

@@ -407,7 +407,7 @@ def _is_gateway(ip: str, addresses: responses.AddressRange) -> bool:
             return ip_address(ip) == ip_interface(addresses.gateway).ip
         assigned = ip_network(addresses.ip_range or addresses.subnet, strict=False)
         return ip_address(ip) in (assigned[0], assigned[1])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return False
 
 
@@ -491,5 +491,5 @@ def _run(details: responses.Details, *, is_podman: bool) -> Run:
 def _time(text: str) -> float:
     try:
         return max(0.0, datetime.fromisoformat(text).timestamp())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0

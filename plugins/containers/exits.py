@@ -24,7 +24,7 @@ class Exits:
 
     _reactor: Any
     _exited: Callable[[str], None]
-    _processes: dict[tuple[str, int], "_Process"] = field(default_factory=dict)
+    _processes: dict[tuple[str, int], _Process] = field(default_factory=dict)
 
     def watch(self, pids: Mapping[str, int]) -> None:
         """Watch exactly these processes, given by the ids of their containers."""

@@ -25,7 +25,7 @@ class Aliases(NamedTuple):
     records: tuple[bytes, ...] = ()
 
     @classmethod
-    def at(cls, name: Name) -> "Aliases":
+    def at(cls, name: Name) -> Aliases:
         """Return the empty chain at the name of a question."""
         return cls(name, reference(0), len(encode_labels(name) + ROOT) + _TYPE_AND_CLASS_SIZE)
 
@@ -34,7 +34,7 @@ class Aliases(NamedTuple):
         """Whether it must not be followed any further."""
         return len(self.records) > ALIASES_MAX
 
-    def to(self, target: Name, ttl: int) -> "Aliases":
+    def to(self, target: Name, ttl: int) -> Aliases:
         """Return the chain with one more record."""
         content = encode_labels(target) + ROOT
         added = record(self.owner, Kind.CNAME, ttl, content)

@@ -94,7 +94,7 @@ class Responder:
 
     def respond(
         self, query: bytes, limits: SizeLimits, *, may_recurse: bool = False
-    ) -> "bytes | Deferred[bytes]":
+    ) -> bytes | Deferred[bytes]:
         """Return the answer to a query; nothing if it must not be answered.
 
         `may_recurse` says whether recursors may be asked for this client. Their answer comes later.

@@ -117,7 +117,7 @@ class _Stream(Protocol, ClientFactory):
         self._ended = ended
         self._unread = bytearray()
 
-    def buildProtocol(self, addr: IAddress | None) -> "_Stream":
+    def buildProtocol(self, addr: IAddress | None) -> _Stream:
         return self
 
     def connectionMade(self) -> None:

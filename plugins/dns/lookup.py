@@ -26,7 +26,7 @@ class Lookup:
         reactor: Any,
         recursors: Sequence[Address],
         question: Question,
-        ended: Callable[["Lookup"], None],
+        ended: Callable[[Lookup], None],
     ) -> None:
         """`ended` is called once, unless `close` comes first; it may be during `start`."""
         self.question = question

@@ -129,7 +129,7 @@ def read(data: bytes) -> Request | Refusal | None:
         kind, class_ = _SHORTS.unpack_from(data, at)
         at += _SHORTS.size
         edns = _read_edns(data, at, additional) if additional else None
-    except (ValueError, IndexError, struct.error):
+    except ValueError, IndexError, struct.error:
         return Refusal(flags, Code.FORMERR)
     return Request(flags, data[_QUESTION_AT:at], labels, kind, class_, edns)
 
@@ -221,7 +221,7 @@ class Section(NamedTuple):
     """Bytes of the longest record."""
 
     @classmethod
-    def of(cls, records: Iterable[bytes]) -> "Section":
+    def of(cls, records: Iterable[bytes]) -> Section:
         """Return a section with these records."""
         all_ = tuple(records)
         sizes = list(map(len, all_))

@@ -33,7 +33,7 @@ class Recursion:
         # for the authority of a network does not set it.
         return is_desired or request.name[-2:] in ((b"in-addr", b"arpa"), (b"ip6", b"arpa"))
 
-    def resolve(self, request: Request, found: Found) -> "Deferred[Found | Reply]":
+    def resolve(self, request: Request, found: Found) -> Deferred[Found | Reply]:
         """Return the records for the answer, or a reply that the client gets as it is."""
         aliases = found.unfinished
         if aliases is None:

@@ -49,7 +49,7 @@ class Recursors:
         self._failures_in_a_row = 0
         self._problem = ProblemSlot(self.agent.report_problem)
 
-    def ask(self, question: Question) -> "Deferred[Reply | None]":
+    def ask(self, question: Question) -> Deferred[Reply | None]:
         """Return a recursor's answer; None if there is none."""
         now = self.reactor.seconds()
         while self._failed_until and next(iter(self._failed_until.values())) <= now:

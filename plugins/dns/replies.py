@@ -42,7 +42,7 @@ class Question(NamedTuple):
     edns_flags: int = 0
 
     @classmethod
-    def of(cls, request: Request) -> "Question":
+    def of(cls, request: Request) -> Question:
         """Return the question of a query that is forwarded."""
         flags = request.flags & (Flag.AUTHENTIC | Flag.CHECKING_DISABLED)
         edns_flags = request.edns.flags & DNSSEC_OK if request.edns else 0
@@ -135,7 +135,7 @@ def read_reply(message: bytes, id_: int, question: Question) -> Reply | None:
     """Return the reply to a query; None if the message is malformed, or belongs to another."""
     try:
         return _read_reply(message, id_, question)
-    except (ValueError, IndexError, struct.error):
+    except ValueError, IndexError, struct.error:
         return None
 
 

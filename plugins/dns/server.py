@@ -80,7 +80,7 @@ class Server(Factory):
         elif answer:
             self._udp.send(answer, source)
 
-    def buildProtocol(self, addr: IAddress | None) -> "Connection | None":
+    def buildProtocol(self, addr: IAddress | None) -> Connection | None:
         """Accept a TCP client. None closes the connection."""
         host = getattr(addr, "host", "")
         is_local = self._is_local(host)
@@ -88,14 +88,14 @@ class Server(Factory):
             return None
         return Connection(self, self._agent, may_recurse=is_local or _is_in(self._recursive, host))
 
-    def opened(self, connection: "Connection") -> None:
+    def opened(self, connection: Connection) -> None:
         """Remember a connection; if there are too many, close a silent one."""
         if len(self.connections) >= CONNECTIONS_MAX:
             self._agent.metrics.count("replaced_clients")
             next(iter(self.connections)).close()
         self.connections[connection] = None
 
-    def heard(self, connection: "Connection") -> None:
+    def heard(self, connection: Connection) -> None:
         """Note that a connection was not silent. One that has just been closed is ignored."""
         if connection in self.connections:
             self.connections[connection] = self.connections.pop(connection)

@@ -19,7 +19,7 @@ def public_payload(name: str, payload: bytes) -> bytes:
     body = payload if payload.lstrip().startswith(b"{") else payload[_SIGNATURE_SIZE:]
     try:
         request = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return payload
     match request:
         case {"job": str(), "args": dict(arguments)} if arguments:

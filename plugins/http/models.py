@@ -65,7 +65,7 @@ class NodeStatus(Struct):
     plugins: Sequence[PluginState]
     problems: Sequence[NodeProblem]
     """What is wrong with it now, errors first."""
-    missing_instances: "Sequence[InstanceJson] | UnsetType" = UNSET
+    missing_instances: Sequence[InstanceJson] | UnsetType = UNSET
     """The instances that `/v1/services` lacks because their member is missing, but is only
     remembered or has left for a reboot. The key is left out if there are none."""
     expected_instances: Mapping[str, int] | UnsetType = UNSET

@@ -123,7 +123,7 @@ class HttpService:
             return HttpAnswer(204, "", b"")
         return self._ask_plugin(request).addCallback(lambda answer: answer or _NOTHING)
 
-    def _ask_plugin(self, request: HttpRequest) -> "Deferred[HttpAnswer | None]":
+    def _ask_plugin(self, request: HttpRequest) -> Deferred[HttpAnswer | None]:
         """Pass a request for `/v1/NAME/...` to the plugin of that name. Raises Refused."""
         caller = self._authorized_caller(
             request, Right.READ if request.method in READING else Right.WRITE

@@ -67,7 +67,7 @@ def plugin_answer_for(caller: Caller, path: str, answer: HttpAnswer | None) -> H
         return answer
     try:
         run = msgspec.json.decode(answer.body, type=dict[str, Any])
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return answer
     if "job" not in run or not run.get("stderr"):
         return answer

@@ -136,6 +136,6 @@ def _failed_job(file: Path) -> str:
     """Return the name of the job if the file is the record of a failed run; otherwise nothing."""
     try:
         record = msgspec.json.decode(file.read_bytes(), type=EndedRun)
-    except (OSError, ValueError, msgspec.MsgspecError):
+    except OSError, ValueError, msgspec.MsgspecError:
         return ""
     return "" if record.exit == 0 else record.job

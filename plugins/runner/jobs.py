@@ -225,7 +225,7 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         try:
             # UTC works without the package tzdata, which small images lack.
             zone = UTC if self.timezone == "UTC" else ZoneInfo(self.timezone)
-        except (LookupError, OSError, ValueError):
+        except LookupError, OSError, ValueError:
             unknown = f"there is no time zone {self.timezone!r} on this machine"
             raise ValueError(f"timezone: {unknown}") from None
         entry = _NICKNAMES.get(self.cron.strip().lower(), self.cron)
@@ -233,7 +233,7 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             times = CronSim(entry, datetime.fromtimestamp(after, zone))
             # In the hour that is repeated when summer time ends, CronSim yields its first pass.
             return next(at for at in map(datetime.timestamp, times) if at > after)
-        except (CronSimError, StopIteration):
+        except CronSimError, StopIteration:
             expected = f"expected five fields like '30 3 * * 1-5', @reboot, {', '.join(_NICKNAMES)}"
             raise ValueError(f"cron is {self.cron!r}, {expected}") from None
 

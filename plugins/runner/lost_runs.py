@@ -51,7 +51,7 @@ class LostRun:
         try:
             stored = await self.kept_runs.read(self._run_id)
             record = msgspec.json.decode(stored, type=EndedRun) if stored else None
-        except (OSError, msgspec.MsgspecError):
+        except OSError, msgspec.MsgspecError:
             record = None
         self._timer.cancel()
         if record is None:

@@ -56,7 +56,7 @@ class Link:
             raise
         self._has_neighbours = hardware == _ETHERNET
 
-    def __enter__(self) -> "Link":
+    def __enter__(self) -> Link:
         return self
 
     def __exit__(self, *_: object) -> None:

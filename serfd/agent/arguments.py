@@ -252,7 +252,7 @@ def _number(value: Any) -> float:
         return value
     try:
         return float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise _Refused(value, "a number") from None
 
 

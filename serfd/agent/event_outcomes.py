@@ -40,7 +40,7 @@ class OutcomeState(StrEnum):
     """The member is new, and never got the event."""
 
     @classmethod
-    def _missing_(cls, value: object) -> "OutcomeState":
+    def _missing_(cls, value: object) -> OutcomeState:
         """Read a later release's state as unknown. Leaving its row out could hide a failure."""
         return cls.UNKNOWN
 

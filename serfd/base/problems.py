@@ -231,7 +231,7 @@ class Retraction:
     daemon calls it when the plugin's process ends.
     """
 
-    def __init__(self, reported: "MutableMapping[Retraction, Any]") -> None:
+    def __init__(self, reported: MutableMapping[Retraction, Any]) -> None:
         self._reported = reported
 
     def __call__(self) -> None:

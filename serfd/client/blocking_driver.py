@@ -137,7 +137,7 @@ class _Waiter:
     def wake(self) -> None:
         self._is_woken = True
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         while not self._is_woken:
             limit = self._driver.silence_max
             try:

@@ -203,7 +203,7 @@ class Link:
                 self._fail(self.protocol.closed())
                 self._close()
                 await self.driver.within(time_max, self._until_gone())
-        except (SerfError, TimeoutError):
+        except SerfError, TimeoutError:
             return  # the agent is gone or stuck
         finally:
             self._abort()

@@ -112,7 +112,7 @@ class Events(_Records):
                 break
             except WrongToken:
                 raise
-            except (CannotConnect, ConnectionClosed, NoAnswer):
+            except CannotConnect, ConnectionClosed, NoAnswer:
                 continue
         return values.Reconnected(failure.reason, driver.now() - lost)
 

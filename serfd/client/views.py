@@ -60,7 +60,7 @@ class Follower:
                 return self._roster.replace(await self._session.ask(commands.members()))
             except WrongToken:
                 raise
-            except (CannotConnect, ConnectionClosed, NoAnswer):
+            except CannotConnect, ConnectionClosed, NoAnswer:
                 await self._session.driver.sleep(pause)
         raise AssertionError("pauses do not end")
 

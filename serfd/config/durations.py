@@ -61,7 +61,7 @@ def parse_duration(text: str, *, signed: bool = False) -> Seconds:
         unit, rest = _split_prefix(rest, "nuµμmsh")
         try:
             total += float(number) * _UNITS[unit]
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise ValueError(
                 f"{text!r} is not a duration like '500ms', '10s', '5m' or '24h'"
             ) from None

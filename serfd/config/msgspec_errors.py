@@ -113,7 +113,7 @@ def parse(
             steps.append(int(step[1:-1]) if step.startswith("[") else step)
         try:
             found = found[steps[-1]]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             # The value is a set, which has no indexes; or the path is not one of `table`, because
             # the error comes from a `convert` that the settings class has called itself.
             break

@@ -60,7 +60,7 @@ class Generation:
                 }
                 for name, package in stored["packages"].items()
             }
-        except (FileNotFoundError, ValueError, LookupError, TypeError, AttributeError):
+        except FileNotFoundError, ValueError, LookupError, TypeError, AttributeError:
             advice = f"delete {self.folder.parent}, and install the packages again"
             raise CommandFailure(f"{file} is damaged: {advice}") from None
 
@@ -76,7 +76,7 @@ class Generation:
         offered = (package.entry_points for package in distributions(path=[str(self.site)]))
         return {point.name for points in offered for point in points.select(group="serfd.plugins")}
 
-    def has_all_of(self, other: "Generation") -> bool:
+    def has_all_of(self, other: Generation) -> bool:
         """Whether this generation has each wheel of the other one, with the same content."""
         for wheel in other.wheels.glob("*.whl"):
             same = self.wheels / wheel.name

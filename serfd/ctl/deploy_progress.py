@@ -108,7 +108,7 @@ class Deploy:
             return [(name, "failed", f"it has {how}") for name in sorted(gone)]
         try:
             return self._progressed(payload_text(record))
-        except (ValueError, TypeError, KeyError, RecursionError):
+        except ValueError, TypeError, KeyError, RecursionError:
             return []  # anybody can send an event of this name
 
     def warning(self) -> str:

@@ -37,7 +37,7 @@ def ask_daemon() -> int | None:
         try:
             with connection.makefile("rb") as reply:
                 status, stdout, stderr = json.load(reply)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise SerfdError("the daemon has not finished the check; see its log") from None
     sys.stderr.write(stderr)
     sys.stdout.write(stdout)

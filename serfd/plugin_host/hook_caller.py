@@ -154,7 +154,7 @@ class HookCaller:
 
     # For the plugin's agent.
 
-    def call(self, function: Callable[[], object]) -> "Deferred[object]":
+    def call(self, function: Callable[[], object]) -> Deferred[object]:
         """Call a function of the plugin like a hook; fires with its `Outcome`."""
         call = HookCall(function_name(function), about="()")
         result = self._begin(call, self._agent.hook_timeout, function)
@@ -173,7 +173,7 @@ class HookCaller:
         path = self._plugin.found.path
         return advice_for(error, path), own_line(error, self._plugin.module_name, path)
 
-    def _as_task(self, awaitable: Awaitable[T]) -> "Deferred[T]":
+    def _as_task(self, awaitable: Awaitable[T]) -> Deferred[T]:
         name = getattr(awaitable, "__qualname__", "a task")
         return self._tasks.start(awaitable, HookCall(name, about="()"))
 

@@ -31,7 +31,7 @@ class Log:
         "warning",
     )
 
-    def __init__(self, log: logging.Logger, context: "Context") -> None:
+    def __init__(self, log: logging.Logger, context: Context) -> None:
         self._context = context
         self._limited = LimitedLog(log)
         self._member_lines = event_lines(log)
@@ -107,7 +107,7 @@ class Context:
         """Report the result of a command to the node's owner."""
         self.effects.append(Finish(command, result))
 
-    def for_layer(self, log: logging.Logger) -> "Context":
+    def for_layer(self, log: logging.Logger) -> Context:
         """Return the context for another layer of the same node."""
         other = copy(self)
         other.log = Log(log, other)

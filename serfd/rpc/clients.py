@@ -88,7 +88,7 @@ class Clients:
         if not self.connections:
             self._all_gone.fire(None)
 
-    def all_gone(self) -> "Deferred[None]":
+    def all_gone(self) -> Deferred[None]:
         """Return a Deferred that fires when no client is left."""
         return self._all_gone.wait() if self.connections else succeed(None)
 

@@ -51,7 +51,7 @@ class Happening(NamedTuple):
 class IssuedCommand(Struct, eq=False):
     """A command that was given to a process, its answers and its result."""
 
-    process: "Process"
+    process: Process
     command: Command[Any]
     issued_at: float
     finished_at: float | None = None
@@ -60,7 +60,7 @@ class IssuedCommand(Struct, eq=False):
     """The answers that arrived before the result."""
     on_answer: list[Callable[[Any], None]] = []
     """Called with each answer when it arrives."""
-    on_finish: "list[Callable[[IssuedCommand], None]]" = []
+    on_finish: list[Callable[[IssuedCommand], None]] = []
     """Called when the command is finished."""
 
     @property
@@ -73,10 +73,10 @@ class IssuedCommand(Struct, eq=False):
 class Socket(Struct, eq=False):
     """One side of a connection."""
 
-    process: "Process"
+    process: Process
     stream: StreamId | None
     """None on the accepting side until the process has accepted the connection."""
-    peer: "Socket | None" = None
+    peer: Socket | None = None
     is_open: bool = True
     is_connected: bool = False
     unsent: list[bytes] = []

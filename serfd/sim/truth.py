@@ -127,7 +127,7 @@ class Shares:
         self.count(check, judged=bool(condition), cases=1)
         return bool(condition)
 
-    def add(self, other: "Shares") -> None:
+    def add(self, other: Shares) -> None:
         """Count the cases of another run as well."""
         self.cases.update(other.cases)
         self.judged.update(other.judged)

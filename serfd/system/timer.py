@@ -39,7 +39,7 @@ class Timer:
         """The time of the pending call, in `reactor.seconds()`; infinite if there is none."""
 
     @classmethod
-    def in_plugin(cls, agent: _PluginAgent, function: Callable[[], object]) -> "Timer":
+    def in_plugin(cls, agent: _PluginAgent, function: Callable[[], object]) -> Timer:
         """Return a timer that calls `function` as `agent.later` does.
 
         The function may be a coroutine, and it is not called after the plugin has stopped.

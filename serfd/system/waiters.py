@@ -18,7 +18,7 @@ class Waiters(Generic[T]):
     def __init__(self) -> None:
         self._waiting: list[Deferred[T]] = []
 
-    def wait(self) -> "Deferred[T]":
+    def wait(self) -> Deferred[T]:
         """Wait for the next `fire`."""
         waiter: Deferred[T] = Deferred(self._waiting.remove)
         self._waiting.append(waiter)
@@ -32,7 +32,7 @@ class Waiters(Generic[T]):
             waiting.pop(0).callback(outcome)
 
 
-async def gathered(work: "Iterable[Deferred[T]]") -> list[T]:
+async def gathered(work: Iterable[Deferred[T]]) -> list[T]:
     """Return the results of all the work, or raise the first error as it is."""
     try:
         return await gatherResults(work, consumeErrors=True)
@@ -40,7 +40,7 @@ async def gathered(work: "Iterable[Deferred[T]]") -> list[T]:
         error.subFailure.raiseException()
 
 
-def shielded(work: "Deferred[T]") -> "Deferred[T]":
+def shielded(work: Deferred[T]) -> Deferred[T]:
     """Return a Deferred that takes over the outcome of `work`, but does not cancel it."""
     outcome: Deferred[T] = Deferred()
     _ = work.chainDeferred(outcome)

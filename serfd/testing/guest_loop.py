@@ -32,7 +32,7 @@ POLL_INTERVAL = 0.05
 class VirtualLoop(GuestLoop):
     """Timers follow virtual time, which waits for threads, and a while for sockets."""
 
-    def __init__(self, reactor: Any, in_thread: Callable[..., "Deferred[Any]"]) -> None:
+    def __init__(self, reactor: Any, in_thread: Callable[..., Deferred[Any]]) -> None:
         self._in_thread = in_thread
         self._from_threads: deque[Callable[[], None]] = deque()
         self._poll_timer = Timer(reactor, self._poll_sockets)
@@ -40,7 +40,7 @@ class VirtualLoop(GuestLoop):
         self._earlier_threads = set(threading.enumerate())
         super().__init__(reactor)
 
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         # Virtual time waits for the threads of `in_thread`. So one of those waits for the work
         # of a plugin's own executor.
         if executor is not None:
@@ -48,7 +48,7 @@ class VirtualLoop(GuestLoop):
             args = ()
         return self._in_thread(func, *args).asFuture(self)
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         self._watch_sockets()  # a thread may complete it
         return super().create_future()
 
@@ -97,7 +97,7 @@ class VirtualLoop(GuestLoop):
         return any(not thread.name.startswith(SIMULATED_THREAD) for thread in new_threads)
 
 
-def _is_hook(task: "asyncio.Task[Any]") -> bool:
+def _is_hook(task: asyncio.Task[Any]) -> bool:
     """Whether serfd has started a task, and not the plugin."""
     return getattr(task.get_coro(), "cr_code", None) is _StartedTask._run.__code__
 
@@ -109,7 +109,7 @@ def _awaits_concurrent_future(task: Any) -> bool:
     return any(name.startswith("_chain_future.") for name in names)
 
 
-def _awaits_outside(task: "asyncio.Task[Any]") -> bool:
+def _awaits_outside(task: asyncio.Task[Any]) -> bool:
     """Whether a task awaits something other than a Deferred or `asyncio.sleep`."""
     coroutine: Any = task.get_coro()
     # On this loop, the coroutine is a `Steps` wrapper, whose `wait` is set while it awaits a

@@ -30,7 +30,7 @@ class PluginLog(logging.Handler):
         self._failures: list[HookFailed] = []
 
     @contextmanager
-    def attached(self) -> Iterator["PluginLog"]:
+    def attached(self) -> Iterator[PluginLog]:
         """Receive log records, from DEBUG on, until the block ends."""
         loggers = map(logging.getLogger, (_HOST_LOGGER, _PLUGIN_LOGGER))
         levels = {logger: logger.level for logger in loggers}

@@ -25,7 +25,7 @@ def check_imports(plugin: Path) -> None:
     for file, source in sources.items():
         try:
             tree = ast.parse(source)
-        except (SyntaxError, ValueError):
+        except SyntaxError, ValueError:
             continue  # the loader reports that
         for line, name in _needed_modules(tree):
             is_beside = _has_module(file.parent, name) or _has_module(plugin.parent, name)

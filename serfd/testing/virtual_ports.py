@@ -85,7 +85,7 @@ class VirtualOpener(Struct, eq=False):
     """The ports of one simulated node."""
 
     _factories: dict[str, IProtocolFactory] = {}
-    _receivers: dict[str, "_VirtualPort"] = {}
+    _receivers: dict[str, _VirtualPort] = {}
 
     def listen(
         self, key: str, where: str, factory: IProtocolFactory, *, mode: int, group: str
@@ -138,7 +138,7 @@ class _VirtualPort:
     def send(self, data: bytes, to: Address) -> None:
         self.sent.append((data, to))
 
-    def close(self, *, keep: bool = False) -> "Deferred[None]":
+    def close(self, *, keep: bool = False) -> Deferred[None]:
         self._closed()
         return succeed(None)
 

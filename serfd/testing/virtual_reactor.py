@@ -42,7 +42,7 @@ class VirtualReactor:
         return tuple(self._calls)
 
     @property
-    def nameResolver(self) -> "VirtualReactor":
+    def nameResolver(self) -> VirtualReactor:
         """A resolver that knows the names of the nodes and no others."""
         return self
 

@@ -5,7 +5,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 
-def outcome(deferred: "Deferred[Any]") -> Any:
+def outcome(deferred: Deferred[Any]) -> Any:
     results: list[Any] = []
     deferred.addBoth(results.append)
     assert results, "the Deferred has not fired"

@@ -205,7 +205,7 @@ def test_a_leave_begins_when_the_plugins_are_prepared() -> None:
     agent, reactor = start_agent()
     prepared: list[Deferred[None]] = []
 
-    def prepare() -> "Deferred[None]":
+    def prepare() -> Deferred[None]:
         prepared.append(Deferred())
         return prepared[-1]
 

@@ -16,7 +16,7 @@ def answer(sender: str, *, is_ack: bool = False) -> QueryAnswer:
     return QueryAnswer(sender, b"1", is_ack=is_ack)
 
 
-def asked(*, acks: bool = False) -> tuple[Answers, "Deferred[QueryDone]"]:
+def asked(*, acks: bool = False) -> tuple[Answers, Deferred[QueryDone]]:
     """Return the answers of an open query, and the Deferred that fires at its end."""
     answers, query = Answers(acks=acks), Deferred[QueryDone]()
     answers.follow(query)

@@ -21,7 +21,7 @@ LIMIT = 600.0
 """Seconds for one program. mypy needs a few of CPU, but its stage yields the CPU to the others."""
 
 
-def python(*argv: str, cwd: Path | None = None) -> "subprocess.CompletedProcess[str]":
+def python(*argv: str, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
     """Run Python with the package as `serfd_client`, the name that it is published under."""
     env = {**os.environ, "PYTHONPATH": str(FOLDER), "MYPYPATH": str(FOLDER)}
     return subprocess.run(

@@ -234,7 +234,7 @@ class _CancelledAt:
         self._work = work
         self._count = count
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         error: BaseException | None = None
         while True:
             try:

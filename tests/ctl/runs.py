@@ -22,7 +22,7 @@ def recorded(name: str) -> Iterator[RecordedAgent]:
         yield agent
 
 
-def started(*argv: str, **options: Any) -> "subprocess.Popen[str]":
+def started(*argv: str, **options: Any) -> subprocess.Popen[str]:
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **options}
     return subprocess.Popen([*SERFCTL, *argv], text=True, **pipes)
 

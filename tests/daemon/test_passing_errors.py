@@ -17,7 +17,7 @@ def raised_for(cause: BaseException) -> ConfigError:
     def read():
         try:
             raise cause
-        except (OSError, ValueError, ConfigError):
+        except OSError, ValueError, ConfigError:
             raise ConfigError("cannot read the file") from None
 
     with pytest.raises(ConfigError) as caught:

@@ -481,7 +481,7 @@ class Listener:
                 try:
                     data, source = self._udp.recvfrom(65_536)
                     messages, _ = self._codec.open(data)
-                except (OSError, WireError):
+                except OSError, WireError:
                     continue
                 for message in messages:
                     self._handle(message, source)

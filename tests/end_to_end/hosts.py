@@ -125,7 +125,7 @@ class Watch:
         """When the answer changed, and whether each host had the address from then on."""
         self._thread = threading.Thread(target=self._look, daemon=True)
 
-    def __enter__(self) -> "Watch":
+    def __enter__(self) -> Watch:
         self._thread.start()
         return self
 

@@ -85,7 +85,7 @@ async def serve(port, start_time=0.0, status=200):
                 writer.write(b"HTTP/1.1 %d OK\r\nContent-Length: 2\r\n\r\nok" % code)
                 if headers.get("connection") == "close":
                     break
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         writer.close()
 

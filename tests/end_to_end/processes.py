@@ -185,7 +185,7 @@ def toml(table: Mapping[str, Any], section: str = "") -> str:
 
 def run(
     *argv: str, env: Mapping[str, str] | None = None, cwd: Path | None = None
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Run a program to its end, with its output as strings."""
     return subprocess.run(
         argv, capture_output=True, text=True, timeout=LIMIT, env={**os.environ, **(env or {})},

@@ -104,7 +104,7 @@ class Watch:
         except OSError as error:
             self.refusals.append(f"HTTP: {error}")
 
-    def cost(self) -> "Cost":
+    def cost(self) -> Cost:
         at, cpu, waited, log_size = self._since
         seconds = time.monotonic() - at
         cpu_now, waited_now = self._cpu()
@@ -303,7 +303,7 @@ class Probes:
                 rpc.event(name, b"", coalesce=False)
             until(name, lambda: f"user-event: {name}\n" in self._log(), limit=PATIENCE)
             self.events.append(time.monotonic() - start)
-        except (AssertionError, SerfError, OSError):
+        except AssertionError, SerfError, OSError:
             self.events.append(math.inf)
 
     def _log(self) -> str:
@@ -318,7 +318,7 @@ class Probes:
                     if record["Type"] == "ack"
                 }
             self.queries.append(len(acks.intersection(HOSTS)))
-        except (SerfError, OSError):
+        except SerfError, OSError:
             self.queries.append(0)
 
 
@@ -383,7 +383,7 @@ def _accusations(name: str, log: str) -> Iterator[str]:
 
 
 @contextmanager
-def attackers(folder: Path, kind: str, only: str) -> Iterator["subprocess.Popen[bytes]"]:
+def attackers(folder: Path, kind: str, only: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run the attacker in another process, with a lower priority than the daemons."""
     program = [sys.executable, "-m", "tests.end_to_end.attacker", kind, only]
     argv = ["nice", "setpriv", "--pdeathsig=KILL", *program]

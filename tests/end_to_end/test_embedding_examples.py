@@ -51,7 +51,7 @@ def write(block: str, file: Path, daemon: AgentProcess) -> None:
 
 
 @contextmanager
-def running(*argv: str, cwd: Path, **env: str) -> "Iterator[subprocess.Popen[bytes]]":
+def running(*argv: str, cwd: Path, **env: str) -> Iterator[subprocess.Popen[bytes]]:
     process = subprocess.Popen([sys.executable, *argv], cwd=cwd, env={**os.environ, **env})
     try:
         yield process

@@ -74,7 +74,7 @@ class Target:
     def dropped(self) -> int:
         return int(self.agent.stats()["serf"]["dropped_input"])
 
-    def names(self, ports: "set[int]") -> bool:
+    def names(self, ports: set[int]) -> bool:
         """Whether the log reports dropped input from one of these ports."""
         found = re.findall(rf"\[WARN\] memberlist: Dropped an? \w+ from {HOST}:(\d+): ", self.log)
         return not ports.isdisjoint(map(int, found))

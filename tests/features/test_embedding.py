@@ -24,7 +24,7 @@ from tests.virtual_loop import run, until
 # Events
 
 
-def reading(events: Events, found: list[ClusterEvent]) -> "Deferred[None]":
+def reading(events: Events, found: list[ClusterEvent]) -> Deferred[None]:
     """Read events into `found`; fires when there will be no more."""
 
     async def reads() -> None:
@@ -98,7 +98,7 @@ class Nodes:
         self.reactor = AsyncioReactor(self.loop, seconds=self.loop.time)
         self.running: dict[str, tx.Cluster] = {}
 
-    async def __aenter__(self) -> "Nodes":
+    async def __aenter__(self) -> Nodes:
         return self
 
     async def __aexit__(self, *raised: object) -> None:
@@ -113,7 +113,7 @@ class Nodes:
         self.running[key] = cluster = tx.Cluster(self.reactor, name, bind=bind, **settings)
         return cluster
 
-    def wait(self, deferred: "Deferred[Any]") -> Awaitable[Any]:
+    def wait(self, deferred: Deferred[Any]) -> Awaitable[Any]:
         return deferred.asFuture(self.loop)
 
     async def join(self, name: str, other: str) -> None:

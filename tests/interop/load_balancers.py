@@ -54,7 +54,7 @@ class Backends:
                     head = f"HTTP/1.1 200 OK\r\nContent-Length: {len(body)}\r\n\r\n"
                     writer.write(head.encode() + body)
                     await writer.drain()
-            except (asyncio.IncompleteReadError, ConnectionError):
+            except asyncio.IncompleteReadError, ConnectionError:
                 writer.close()  # the client has disconnected
 
         server = await asyncio.start_server(answer, "127.0.0.1", 0, backlog=512)

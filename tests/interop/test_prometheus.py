@@ -181,7 +181,7 @@ def test_a_port_in_use_is_logged_and_tried_again(agents: Agents, tmp_path: Path)
     until_is("the agent that serves", name, "second")
 
 
-def check_rules(tmp_path: Path, tests: str) -> "subprocess.CompletedProcess[str]":
+def check_rules(tmp_path: Path, tests: str) -> subprocess.CompletedProcess[str]:
     (tmp_path / "rules.yml").write_text(block("rules.yml"))
     (tmp_path / "tests.yml").write_text(tests)
     return run(require("promtool"), "test", "rules", "tests.yml", cwd=tmp_path)

@@ -41,7 +41,7 @@ def served_by(balancer: Balancer) -> set[int]:
         try:
             connection.request("GET", "/")
             ports.add(int(connection.getresponse().read()))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return set()
         finally:
             connection.close()

@@ -55,7 +55,7 @@ class ObservedAgent(VirtualAgent):
         self.queries: list[Query] = []
         self.responses: list[tuple[Query, bytes]] = []
 
-    def gate(self, name: str) -> "Deferred[Any]":
+    def gate(self, name: str) -> Deferred[Any]:
         """Return a Deferred that a plugin waits for and the test fires."""
         return self.gates.setdefault(name, Deferred())
 
@@ -80,7 +80,7 @@ class ObservedAgent(VirtualAgent):
         self.publish(query)
         return query
 
-    def respond(self, query: Query, payload: bytes) -> "Deferred[None]":
+    def respond(self, query: Query, payload: bytes) -> Deferred[None]:
         """Note the response: the node could not send it, as the query did not come by gossip."""
         if len(payload) > RESPONSE_MAX:
             return fail(CommandError("response exceeds limit"))

@@ -48,7 +48,7 @@ def start(
     return loaded, done
 
 
-def outcome(deferred: "Deferred[None]") -> list[object]:
+def outcome(deferred: Deferred[None]) -> list[object]:
     """Return a list that gets the Deferred's result when it fires."""
     fired: list[object] = []
     _ = deferred.addBoth(fired.append)

@@ -154,7 +154,7 @@ def arguments(function):
         function = inspect.getclosurevars(function).nonlocals.get("request", function)
     try:
         parameters = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):  # inherited from a built-in class
+    except TypeError, ValueError:  # inherited from a built-in class
         return
     for place, each in enumerate(each for each in parameters if each.name != "self"):
         if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):

@@ -69,7 +69,7 @@ class Client:
         self.send({"Command": command, "Seq": seq}, *([] if body is None else [body]))
         return self.received()
 
-    def shake_hands(self) -> "Client":
+    def shake_hands(self) -> Client:
         assert self.ask("handshake", {"Version": 1}, seq=0) == [{"Error": "", "Seq": 0}]
         return self
 

@@ -160,7 +160,7 @@ class Machine:
 
     def _run(
         self, script: str, text: str = "", *, limit: float = LIMIT
-    ) -> "subprocess.CompletedProcess[str]":
+    ) -> subprocess.CompletedProcess[str]:
         """Run a shell script with this input; while the machine is not running, it fails."""
         return subprocess.run(
             [*self.prefix(), "timeout", f"{limit:g}", "sh", "-ec", script],

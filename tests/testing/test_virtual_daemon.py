@@ -35,7 +35,7 @@ def daemon(cluster: Cluster) -> VirtualDaemon:
     return VirtualDaemon(VirtualMachine(cluster, cluster.processes["n1"]), cluster.config)
 
 
-def result_of(deferred: "Deferred[Any]") -> Any:
+def result_of(deferred: Deferred[Any]) -> Any:
     """Return the result of a Deferred that has fired, or the exception of its failure."""
     results: list[Any] = []
     deferred.addBoth(results.append)
@@ -208,7 +208,7 @@ def test_a_thread_has_finished_when_in_thread_returns(daemon: VirtualDaemon) -> 
 
 def run(
     daemon: VirtualDaemon, argv: Sequence[str], *, timeout: float = 60.0, **more: Any
-) -> "Deferred[ProcessResult]":
+) -> Deferred[ProcessResult]:
     return daemon.agent.run(argv, env={}, timeout=Seconds(timeout), output_max=100, **more)
 
 

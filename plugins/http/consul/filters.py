@@ -79,7 +79,7 @@ class Filter:
             path, value = value, path
         try:
             test = _test(operator, ".".join(value), _values(self._example, path)[0])
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             raise ValueError(f"there is no field {'.'.join(path)!r}") from None
 
         def holds(found: Any) -> bool:

@@ -108,7 +108,7 @@ class StoredDeploy(Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Return a member's entry in the deploy itself; `EXPECTED` if it has none."""
         return self.parts.get(member, EXPECTED)
 
-    def with_parts(self, entries: Mapping[str, Entry]) -> "StoredDeploy":
+    def with_parts(self, entries: Mapping[str, Entry]) -> StoredDeploy:
         """Return the record with those of these entries that are news, and with their result."""
         parts = dict(self.parts)
         for name, entry in entries.items():
@@ -116,11 +116,11 @@ class StoredDeploy(Struct, frozen=True, kw_only=True, omit_defaults=True):
         found = result_of({entry.step for entry in parts.values()})
         return replace(self, parts=parts, result=prevailing(self.result, found))
 
-    def with_author(self, author: str) -> "StoredDeploy":
+    def with_author(self, author: str) -> StoredDeploy:
         """Return the record with this author, unless it has a longer name for the author."""
         return replace(self, author=max(self.author, author[:TEXT_MAX], key=lambda a: (len(a), a)))
 
-    def merged(self, other: "StoredDeploy") -> "StoredDeploy":
+    def merged(self, other: StoredDeploy) -> StoredDeploy:
         """Return what this copy of a record and another member's copy say together."""
         catch_ups = dict(self.catch_ups)
         for name, entry in other.catch_ups.items():

@@ -39,7 +39,7 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
     lost: dict[str, int] = {}
     """By member, how many instances it had before it lost one that no longer counts as present."""
 
-    def shifted(self, seconds: float) -> "Record":
+    def shifted(self, seconds: float) -> Record:
         """Return the record for a clock that is so many seconds ahead."""
         gaps = {name: replace(gap, since=gap.since + seconds) for name, gap in self.gaps.items()}
         down_at = None if self.down_at is None else self.down_at + seconds

@@ -47,7 +47,7 @@ class Watches(Struct, eq=False):
 
     source: MemberSource
     trust: Callable[[], object]
-    open: dict["Watch", None] = {}
+    open: dict[Watch, None] = {}
     reload_listeners: Listeners[[]] = field(default_factory=Listeners)
     _trust: object = None
     """The trust at the last `update`; None makes the next `update` run in full."""
@@ -211,7 +211,7 @@ class Watch:
             self._is_notifying = True
             _ = self._notify().addCallback(self._notified)
 
-    def start(self, notify: "Callable[[], Deferred[Any]] | None") -> Callable[[], None]:
+    def start(self, notify: Callable[[], Deferred[Any]] | None) -> Callable[[], None]:
         """Follow the members, and return `stop`. `notify` runs `on_change` a moment later."""
         self._update()
         self._watches.open[self] = None

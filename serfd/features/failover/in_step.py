@@ -69,7 +69,7 @@ def keep_in_step(
     service: Literal[""] = "",
     all_members: bool = False,
     **options: Unpack[_Options],
-) -> "InStep": ...
+) -> InStep: ...
 @overload
 def keep_in_step(
     agent: PluginAgent,
@@ -77,7 +77,7 @@ def keep_in_step(
     *,
     service: str,
     **options: Unpack[_Options],
-) -> "InStep": ...
+) -> InStep: ...
 def keep_in_step(
     agent: PluginAgent,
     function: Callable[[list[Any]], object],
@@ -93,7 +93,7 @@ def keep_in_step(
     give_up_after: float | None = None,
     holder_tags: Mapping[str, str] = {},
     name: str = "",
-) -> "InStep":
+) -> InStep:
     """Let a function keep something outside of serfd equal to the healthy instances or members.
 
     Call this in the plugin's `__init__`; the plugin needs no hook. serfd calls `function` with the

@@ -24,7 +24,7 @@ class OwnInstances(NamedTuple):
     as_if_passing: Mapping[str, Service] = {}
     """Sorted by id, so that equal hosts are equal."""
 
-    def changed_to(self, defined: Definitions) -> "OwnInstances":
+    def changed_to(self, defined: Definitions) -> OwnInstances:
         """Return the `OwnInstances` for `defined`, rebuilding only the instances that differ."""
         checks = dict(self.checks)
         passing = dict(self.as_if_passing)

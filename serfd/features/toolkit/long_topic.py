@@ -37,9 +37,7 @@ class LongTopic(surveys.LongTopic[Q, A]):
     def _listen(self) -> None:
         self._plugin.answer(self._topic, self._part_for)
 
-    def _ask_part(
-        self, member: str, question: Q, timeout: float, interval: float
-    ) -> "Deferred[Any]":
+    def _ask_part(self, member: str, question: Q, timeout: float, interval: float) -> Deferred[Any]:
         return self._plugin._topics.request(
             member, self._topic, question, timeout=timeout, interval=interval
         )

@@ -23,7 +23,7 @@ class QueuedRun:
     """The queue in which runs keep their order."""
     label: str
     """What the log calls the run."""
-    before: "QueuedRun | None" = None
+    before: QueuedRun | None = None
     """The run of the same event that must end before this one starts."""
     is_over: bool = False
     """Whether the run has ended or was dropped."""
@@ -94,7 +94,7 @@ class RunQueues(Generic[R]):
         self._start_ready()
         self._review_backlog(dropped=dropped)
 
-    def all_started(self) -> "Deferred[None]":
+    def all_started(self) -> Deferred[None]:
         """Return a Deferred that fires when no run waits any more."""
         done = self._all_started.wait()
         self._start_ready()

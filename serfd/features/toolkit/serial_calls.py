@@ -36,11 +36,11 @@ class SerialCalls:
         self._function = function
         self._lock = agent.shared(_Locks)[agent.plugin, name]
 
-    def idle(self) -> "Deferred[None]":
+    def idle(self) -> Deferred[None]:
         """Return a Deferred that fires when all calls so far have really ended."""
         return self._lock.run(lambda: None)
 
-    def call(self, argument: object) -> "Deferred[Ended]":
+    def call(self, argument: object) -> Deferred[Ended]:
         """Call the function; a plain one in a thread. Wait for `idle` first.
 
         Cancelling fails the result at once. It also cancels a coroutine, and keeps a plain function
@@ -62,7 +62,7 @@ class SerialCalls:
             return returned
 
         # A result that is a coroutine runs as a task, and the lock is held until that has ended.
-        def finish(returned: object) -> "Deferred[object] | None":
+        def finish(returned: object) -> Deferred[object] | None:
             if not iscoroutine(returned):
                 return None
             if is_cancelled:
@@ -71,7 +71,7 @@ class SerialCalls:
             tasks.append(self._agent.as_task(returned))
             return tasks[0]
 
-        def begin() -> "Deferred[object] | None":
+        def begin() -> Deferred[object] | None:
             if iscoroutinefunction(self._function):
                 return finish(invoke())
             return self._agent.in_thread(invoke).addCallback(finish)

@@ -32,7 +32,7 @@ class Caller(Protocol):
     judge_function: Callable[..., None]
     """Shows the plugin as failing while the repeated function with this number `is_failing`."""
 
-    def call(self, function: Callable[[], object]) -> "Deferred[object]":
+    def call(self, function: Callable[[], object]) -> Deferred[object]:
         """Call a function now, even during a hook. Fires with its `Outcome`, and never fails."""
 
     def explain(self, error: BaseException) -> tuple[str, str]:

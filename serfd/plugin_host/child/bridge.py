@@ -69,11 +69,11 @@ class Bridge:
         self.other: Any = self._resolve(_ROOT)
         """The root of the other end."""
 
-    def tell(self, target: "Remote", name: str, /, *args: object, **kwargs: object) -> None:
+    def tell(self, target: Remote, name: str, /, *args: object, **kwargs: object) -> None:
         """Call a method of an object of the other end, without learning the result."""
         self._post([_TELL, 0, target._number, name, list(args), kwargs])
 
-    def ask(self, target: "Remote", name: str, /, *args: object) -> "Deferred[Any]":
+    def ask(self, target: Remote, name: str, /, *args: object) -> Deferred[Any]:
         """Like `tell`, but fires with the result. Fails with its error, or with ChildGone."""
         if self._why_closed:
             return fail(ChildGone(self._why_closed))
@@ -82,11 +82,11 @@ class Bridge:
         self._post([_ASK, call_id, target._number, name, list(args), {}])
         return result
 
-    def call(self, target: "Remote", name: str, /, *args: object, **kwargs: object) -> Any:
+    def call(self, target: Remote, name: str, /, *args: object, **kwargs: object) -> Any:
         """Call a method in the daemon, and return or raise what it does."""
         return self._wait(_CALL, target, name, list(args), kwargs)
 
-    def get(self, target: "Remote", name: str) -> Any:
+    def get(self, target: Remote, name: str) -> Any:
         """Return an attribute of an object in the daemon."""
         return self._wait(_GET, target, name, [], {})
 
@@ -146,7 +146,7 @@ class Bridge:
             else:
                 self.released.append((remote, number, times))
 
-    def _expect(self, call_id: int) -> "Deferred[Any]":
+    def _expect(self, call_id: int) -> Deferred[Any]:
         def cancel(_: object) -> None:
             del self._results_awaited_here[call_id]
             self._post([_CANCEL, call_id])
@@ -154,7 +154,7 @@ class Bridge:
         result = self._results_awaited_here[call_id] = Deferred(cancel)
         return result
 
-    def _wait(self, kind: int, target: "Remote", name: str, *arguments: object) -> Any:
+    def _wait(self, kind: int, target: Remote, name: str, *arguments: object) -> Any:
         assert self._exchange is not None
         self._release()
         call_id = next(self._call_ids)
@@ -207,7 +207,7 @@ class Bridge:
         return _VALUE, list(result) if isinstance(result, Iterator) else result
 
     def _follow(
-        self, call_id: int, work: "Deferred[Any]", *, may_overtake: bool
+        self, call_id: int, work: Deferred[Any], *, may_overtake: bool
     ) -> tuple[int, object]:
         """Return the first reply for a Deferred, and send its result when it fires.
 

@@ -204,7 +204,7 @@ class ChildCaller:
         if self._is_attached:
             self._child.tell(method, *args, **kwargs)
 
-    def _ask(self, call: HookCall, limit: float, ahead: Sequence[Pending] = ()) -> "Deferred[Any]":
+    def _ask(self, call: HookCall, limit: float, ahead: Sequence[Pending] = ()) -> Deferred[Any]:
         self._tally.called(call.hook in self._plugin.hooks)
         self._calls_sent += 1
         return self._child.ask(

@@ -139,7 +139,7 @@ def _write_at_once(descriptor: int, data: memoryview) -> int:
         return os.pwritev(descriptor, [data], -1, os.RWF_NOWAIT)
     except BlockingIOError:
         raise
-    except (OSError, NotImplementedError, AttributeError):  # a terminal, a FIFO, an older system
+    except OSError, NotImplementedError, AttributeError:  # a terminal, a FIFO, an older system
         flags = os.O_WRONLY | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY
     try:
         own = os.open(f"/proc/self/fd/{descriptor}", flags)

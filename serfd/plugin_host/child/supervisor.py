@@ -97,15 +97,15 @@ class Child:
         """The id of the plugin's process; 0 while there is none."""
         return self.process.pid if self.is_alive else 0
 
-    def build(self, *, blocking: bool) -> "Deferred[Any]":
+    def build(self, *, blocking: bool) -> Deferred[Any]:
         """Construct the plugin in its process; fires with what `build` returns."""
         return self._load("__init__", "build", self._state_root, blocking=blocking)
 
-    def first_tags(self, *, blocking: bool) -> "Deferred[Any]":
+    def first_tags(self, *, blocking: bool) -> Deferred[Any]:
         """Call the hook `first_tags` in the plugin's process; fires with its result."""
         return self._load("first_tags", "first_tags", blocking=blocking)
 
-    def ask(self, method: str, *args: object, blocking: bool = False) -> "Deferred[Any]":
+    def ask(self, method: str, *args: object, blocking: bool = False) -> Deferred[Any]:
         """Call a method of `PluginServer` in the plugin's process; fires with its result.
 
         With `blocking`, the daemon waits, so the Deferred has already fired when it is returned.
@@ -147,7 +147,7 @@ class Child:
             self.may_end = True
             self.process.end()
 
-    def _load(self, step: str, method: str, *args: object, blocking: bool) -> "Deferred[Any]":
+    def _load(self, step: str, method: str, *args: object, blocking: bool) -> Deferred[Any]:
         """Ask the process for a step of loading, under `load_max`; `step` names it in the log."""
         seconds = self._node.reactor.seconds
         began = seconds()

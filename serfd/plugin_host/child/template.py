@@ -39,7 +39,7 @@ _GET_SUBREAPER = 37
 """Options of prctl(2)."""
 
 
-def start_fresh(role: str, name: str, files: Sequence[int]) -> "subprocess.Popen[bytes]":
+def start_fresh(role: str, name: str, files: Sequence[int]) -> subprocess.Popen[bytes]:
     """Start the child's program in a new interpreter and session, with `files`. Raises OSError."""
     flags = ["-I"] if sys.flags.isolated else []
     if sys.flags.utf8_mode:

@@ -66,7 +66,7 @@ def left_runs(
         try:
             purpose = (folder / name).read_text().split()[4]
             program = PidFiles().last(str(folder / name))
-        except (OSError, ValueError, IndexError):  # no such file, or not one of `ScriptLink.run`
+        except OSError, ValueError, IndexError:  # no such file, or not one of `ScriptLink.run`
             continue
         if program is not None and program.is_running:
             began = now - program.age

@@ -113,7 +113,7 @@ def _adapt_basic_config() -> None:
             return
         try:
             number = logging.NullHandler(level).level  # it may be a name
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             _log.warning("basicConfig ignores level=%r: expected a level such as 'INFO'", level)
             return
         logging.root.setLevel(min(number, logging.root.level))

@@ -21,7 +21,7 @@ class Tasks(Protocol):
     def run(self) -> Callable[[HookCall, Callable[[], object]], object]:
         """Runs a callback, or a step of a task, that belongs to a call; never raises."""
 
-    def adopt(self, task: "asyncio.Task[Any]", call: HookCall) -> None:
+    def adopt(self, task: asyncio.Task[Any], call: HookCall) -> None:
         """Take charge of a task that the plugin has created during a call."""
 
 

@@ -129,7 +129,7 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         )
         return handle
 
-    def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         return Task(coro, loop=self, **options)
 
     def add_signal_handler(self, sig: Any, callback: Any, *args: Any) -> None:  # type: ignore[override]
@@ -217,7 +217,7 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
                 step()
             else:
                 self._running_owner.tasks.run(self._running_owner.call, step)
-        except (Exception, SystemExit, asyncio.CancelledError):
+        except Exception, SystemExit, asyncio.CancelledError:
             log.exception("A callback failed")
         finally:
             self._running_owner = outer_owner

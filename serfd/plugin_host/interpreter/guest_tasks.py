@@ -119,7 +119,7 @@ class Steps(Coroutine[Any, Any, Any]):
 class _Wait(asyncio.Future[Any]):
     """A future for a Deferred. Its result is that of the Deferred, even if that is a Failure."""
 
-    def __init__(self, deferred: "Deferred[Any]", loop: Guest) -> None:
+    def __init__(self, deferred: Deferred[Any], loop: Guest) -> None:
         super().__init__(loop=loop)
         self.deferred = deferred.addBoth(self._fired, loop)
 

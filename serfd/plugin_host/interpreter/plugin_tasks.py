@@ -47,7 +47,7 @@ class PluginTasks(Struct, eq=False):
     has_stopped: bool = False
     _unfinished_own_tasks: dict[AnyTask, None] = {}
 
-    def start(self, awaitable: Awaitable[T], call: HookCall) -> "Deferred[T]":
+    def start(self, awaitable: Awaitable[T], call: HookCall) -> Deferred[T]:
         """Like `Deferred.fromCoroutine`, but the coroutine may also use asyncio."""
         context = copy_context()
         Owner(self, call).take_over(context)
@@ -60,7 +60,7 @@ class PluginTasks(Struct, eq=False):
         task.add_done_callback(self._unfinished_own_tasks.pop)
         task.add_done_callback(partial(self._task_ended, call, creator))
 
-    def cancel(self, limit: float) -> "Deferred[None]":
+    def cancel(self, limit: float) -> Deferred[None]:
         """Cancel the tasks that the plugin has created.
 
         Fires when they have ended, or after `limit` seconds, but at most `CLEANUP_TIME`.
@@ -71,13 +71,13 @@ class PluginTasks(Struct, eq=False):
         waiting = asyncio.wait(tasks, timeout=min(limit, CLEANUP_TIME))
         return self.start(waiting, HookCall("stop")).addCallback(lambda _: None)
 
-    def _task_ended(self, call: HookCall, creator: "AnyTask | None", task: AnyTask) -> None:
+    def _task_ended(self, call: HookCall, creator: AnyTask | None, task: AnyTask) -> None:
         if _has_unclaimed_error(task):
             # Not at once: whoever is awaiting the task gets the error first.
             self._loop.call_later(0, self._report_unclaimed, call, creator, task, 0.0)
 
     def _report_unclaimed(
-        self, call: HookCall, creator: "AnyTask | None", task: Any, waited: float
+        self, call: HookCall, creator: AnyTask | None, task: Any, waited: float
     ) -> None:
         """Report a task's error, now `waited` seconds old, unless its creator may yet await it.
 
@@ -126,10 +126,10 @@ class _StartedTask:
         self._has_ended = True
         self._receiver.callback(outcome)
 
-    def _new_receiver(self) -> "Deferred[Any]":
+    def _new_receiver(self) -> Deferred[Any]:
         return Deferred[Any]().addErrback(self._pass_on_cancellation)
 
-    def _pass_on_cancellation(self, failure: Failure) -> "Failure | Deferred[Any]":
+    def _pass_on_cancellation(self, failure: Failure) -> Failure | Deferred[Any]:
         """Cancel what the coroutine awaits, and have the cancelled receiver wait for a new one."""
         if self._has_ended:  # the failure is the coroutine's own, and no cancellation
             return failure

@@ -32,12 +32,12 @@ def reports_unawaited_failures(kind: C) -> C:
     return kind
 
 
-def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred[Any]"]:
+def _watching(method: Callable[..., Deferred[Any]]) -> Callable[..., Deferred[Any]]:
     @wraps(method)
-    def call(agent: Any, /, *args: object, **kwargs: object) -> "Deferred[Any]":
+    def call(agent: Any, /, *args: object, **kwargs: object) -> Deferred[Any]:
         return watch(agent, method(agent, *args, **kwargs))
 
-    def watch(agent: Any, result: "Deferred[Any]") -> "Deferred[Any]":
+    def watch(agent: Any, result: Deferred[Any]) -> Deferred[Any]:
         failure = getattr(result, "result", None)
         if isinstance(failure, Failure) and not result.paused:
             # Its traceback keeps the frames that hold this Deferred, so it would never be freed.
@@ -45,7 +45,7 @@ def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred
             result = fail(failure)
         return result.addErrback(failed, agent, ref(result))
 
-    def failed(failure: Failure, agent: Any, result: "ref[Deferred[Any]]") -> Failure:
+    def failed(failure: Failure, agent: Any, result: ref[Deferred[Any]]) -> Failure:
         if not failure.check(CancelledError, NodeStopped):
             # Most callers handle the failure within this iteration of the reactor.
             agent.reactor.callLater(0, _FailedCall(agent, method.__name__, failure).look, result())
@@ -67,7 +67,7 @@ class _FailedCall:
     _unhandled: Any = None
     """Twisted's record of the failure. It outlives the Deferred, so Twisted reports nothing."""
 
-    def look(self, result: "Deferred[Any]") -> None:
+    def look(self, result: Deferred[Any]) -> None:
         self._unhandled = getattr(result, "_debugInfo", None)
         if self._is_unhandled():
             self._agent.reactor.callLater(0, self._report_unless_kept, ref(result))
@@ -75,7 +75,7 @@ class _FailedCall:
     def _is_unhandled(self) -> bool:
         return getattr(self._unhandled, "failResult", None) is self._failure
 
-    def _report_unless_kept(self, result: "ref[Deferred[Any]]") -> None:
+    def _report_unless_kept(self, result: ref[Deferred[Any]]) -> None:
         if result() is None:
             self._report()
             return
@@ -92,7 +92,7 @@ class _FailedCall:
             self._agent._report_unawaited(self._method, self._failure.value)
 
 
-def if_unawaited(waiting: "Deferred[None]", clock: IReactorTime, call: Callable[[], None]) -> None:
+def if_unawaited(waiting: Deferred[None], clock: IReactorTime, call: Callable[[], None]) -> None:
     """Call a function if a Deferred fires while nothing awaits it or keeps a reference to it."""
     # `agent.sleep` uses this to warn of a forgotten `await`.
     kept = ref(waiting)

@@ -61,10 +61,10 @@ class OwnProcess(Protocol):
     def pid(self) -> int:
         """The process's id; 0 while there is none."""
 
-    def ask(self, method: str, *args: object, blocking: bool = False) -> "Deferred[Any]":
+    def ask(self, method: str, *args: object, blocking: bool = False) -> Deferred[Any]:
         """Call a method in the process. If `blocking`, the result has fired on return."""
 
-    def first_tags(self, *, blocking: bool) -> "Deferred[Any]":
+    def first_tags(self, *, blocking: bool) -> Deferred[Any]:
         """Call the hook of this name there, within the time limit for loading."""
 
 

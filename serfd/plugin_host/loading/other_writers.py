@@ -60,7 +60,7 @@ class _Search:
             seen.add(target)
             try:
                 status = os.lstat(target)
-            except (FileNotFoundError, PermissionError):  # just removed, or we cannot run it
+            except FileNotFoundError, PermissionError:  # just removed, or we cannot run it
                 continue
             yield self._writers(target, status, may_be_sticky=False)
             if stat.S_ISDIR(status.st_mode):

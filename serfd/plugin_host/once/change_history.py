@@ -50,7 +50,7 @@ class Item(Struct, eq=False):
     """This node may have been cut off when it saw the failure."""
     is_first_seen: bool = False
     """This node knew nothing of the subject before, so a join may be no real one."""
-    doubtful_failure_before: "Item | None" = None
+    doubtful_failure_before: Item | None = None
     """If that failure was false, neither it nor this join needs a call."""
     call: int | None = None
     """The serial number of the hook call that has handled it; the calls about one subject ascend

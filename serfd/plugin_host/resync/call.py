@@ -22,7 +22,7 @@ class Call(Struct, eq=False):
     event: MemberEvent
     keys: Sequence[Hashable]
     """The key under which `Resync` follows each of the event's members, in the same order."""
-    _ended: "Callable[[Call], None]"
+    _ended: Callable[[Call], None]
     _open_parts: int = 1
     """The hook is one part of the call, and each script another."""
     failed: set[str] = set()

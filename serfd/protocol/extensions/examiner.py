@@ -183,5 +183,5 @@ class Examiner:
             return
         try:
             self._heard_on_stream(seq, msgpack.decode(outcome.payload, type=Facts))
-        except (MsgspecError, RecursionError, UnicodeDecodeError):
+        except MsgspecError, RecursionError, UnicodeDecodeError:
             self._heard_on_stream(seq, Heard.STREAM_ACK)

@@ -30,7 +30,7 @@ class AwaitedAcks:
         self._expiring: deque[tuple[float, int, OpenPings[Any]]] = deque(maxlen=EXPIRING_MAX)
         """The pings with a lifetime in the order of sending, each with the time when it ends."""
 
-    def open_pings(self, what: str, limit: int, acked: Callable[[T, Ack], None]) -> "OpenPings[T]":
+    def open_pings(self, what: str, limit: int, acked: Callable[[T, Ack], None]) -> OpenPings[T]:
         """Return the place for the pings of one purpose; its size is reported as `what`.
 
         `acked` gets a ping's subject with each ack. Beyond `limit`, the oldest ping is closed.

@@ -53,7 +53,7 @@ class Dispute:
     """The question whether one member answers at one address."""
 
     peer: Peer
-    over: Callable[["Dispute"], None]
+    over: Callable[[Dispute], None]
     """Is called at the end, and again if the member's answer comes after that."""
     is_thorough: bool
     """Whether more than direct pings are tried."""

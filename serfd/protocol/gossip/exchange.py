@@ -40,7 +40,7 @@ class Fetch(Struct, eq=False):
     """A request of the layer above. It travels in a ping, which other agents merely ack."""
 
     request: bytes
-    over: Callable[["Fetch"], None]
+    over: Callable[[Fetch], None]
     """Is called once, however the stream ends."""
     answer: bytes | None = None
     """The peer's answer; None if there is none, as from an agent that has only acked."""

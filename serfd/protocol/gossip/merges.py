@@ -64,7 +64,7 @@ class Growth:
     def __init__(self) -> None:
         self._present_when_asked = 1
 
-    def calls_for_another(self, merge: "Merge", present: int) -> bool:
+    def calls_for_another(self, merge: Merge, present: int) -> bool:
         """Whether to exchange state once more; `present`: how many members are present now."""
         grown_since_asked = 0
         if merge.asked:

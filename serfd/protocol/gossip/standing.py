@@ -42,11 +42,11 @@ class Standing(Enum):
         """Whether other nodes know better than this one which members have ended."""
         return self in (Standing.CUT_OFF, Standing.BEHIND)
 
-    def cluster_expected(self) -> "Standing":
+    def cluster_expected(self) -> Standing:
         """It has a join list, or members in its snapshot."""
         return Standing.JOINING if self is Standing.FOUNDING else self
 
-    def state_merged(self, *, asked: bool, is_join_running: bool) -> "Standing":
+    def state_merged(self, *, asked: bool, is_join_running: bool) -> Standing:
         """Another node's state was merged; if it was not `asked` for, a join may follow."""
         match self:
             case Standing.JOINING:
@@ -58,14 +58,14 @@ class Standing(Enum):
             case Standing.MEETING:
                 return self
 
-    def meeting_over(self) -> "Standing":
+    def meeting_over(self) -> Standing:
         """All joins have ended, or their addresses have had time to answer."""
         return Standing.IN_TOUCH if self is Standing.MEETING else self
 
-    def failure_doubted(self) -> "Standing":
+    def failure_doubted(self) -> Standing:
         """A member was declared failed although nobody answers."""
         return Standing.CUT_OFF if self.has_met else Standing.JOINING
 
-    def woke_up(self) -> "Standing":
+    def woke_up(self) -> Standing:
         """The process was suspended."""
         return Standing.BEHIND if self in (Standing.MEETING, Standing.IN_TOUCH) else self

@@ -288,7 +288,7 @@ def _name(encoded: bytes) -> str:
     return encoded.decode("utf-8", "surrogateescape")
 
 
-def _decode(content: bytes, decoder: "msgpack.Decoder[T]", version: bytes = _VERSION) -> T:
+def _decode(content: bytes, decoder: msgpack.Decoder[T], version: bytes = _VERSION) -> T:
     if not content.startswith(version):
         raise WireError("a ballot or vote of an unknown version")
     try:

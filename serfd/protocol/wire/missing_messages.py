@@ -102,7 +102,7 @@ def _first_rows(rows: Iterable[Struct]) -> list[Raw]:
     return encoded
 
 
-def _valid_rows(decoder: "msgpack.Decoder[_Row]", rows: list[Raw]) -> "list[_Row]":
+def _valid_rows(decoder: msgpack.Decoder[_Row], rows: list[Raw]) -> list[_Row]:
     valid = []
     # No valid row is shorter than 16 bytes, so a longer list can only waste this node's time.
     for row in rows[: SIZE_MAX // 16]:

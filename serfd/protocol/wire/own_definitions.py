@@ -38,8 +38,8 @@ class OwnDefinitions:
         return wire.digest_of(self.encoded)
 
     def changed_to(
-        self, services: Sequence[Service], checked: "OwnDefinitions | None" = None
-    ) -> "OwnDefinitions":
+        self, services: Sequence[Service], checked: OwnDefinitions | None = None
+    ) -> OwnDefinitions:
         """Return the definitions of `services`, encoding only what differs. Raises CommandError.
 
         `checked` is an earlier result, which is returned again if it has these services.

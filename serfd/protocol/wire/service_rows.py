@@ -59,7 +59,7 @@ def pieces_of(definitions: bytes) -> list[bytes]:
     return [definitions[: len(definitions) - sum(map(len, rows))], *rows]
 
 
-def decode_checked(decoder: "msgpack.Decoder[Any]", data: bytes | Raw, what: str) -> Any:
+def decode_checked(decoder: msgpack.Decoder[Any], data: bytes | Raw, what: str) -> Any:
     """Decode what a peer has sent. Raises WireError, whose text begins with `what`."""
     try:
         # Skipping it first proves that the lengths in it are true before memory is reserved.

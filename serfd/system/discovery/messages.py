@@ -48,7 +48,7 @@ def decode(data: bytes) -> dns.Message:
         if sum(counts) > RECORDS_MAX:
             raise ValueError(f"{sum(counts)} questions and records, at most {RECORDS_MAX} expected")
         message.fromStr(data)
-    except (struct.error, EOFError):
+    except struct.error, EOFError:
         raise ValueError(f"{len(data)} bytes are too short") from None
     return message
 

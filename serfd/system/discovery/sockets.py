@@ -37,7 +37,7 @@ class MulticastSocket:
     socket: socket.socket
     index: int
     """The index of the network interface; 0 if the system chooses it."""
-    _received: Callable[["MulticastSocket", bytes, Any], None]
+    _received: Callable[[MulticastSocket, bytes, Any], None]
     """Is called with this object, the packet, and the sender's address."""
 
     def __post_init__(self) -> None:

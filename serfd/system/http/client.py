@@ -184,6 +184,6 @@ def retry_after(value: str, now: datetime) -> float:
         else:
             date = parsedate_to_datetime(value)
             seconds = (date.replace(tzinfo=date.tzinfo or UTC) - now).total_seconds()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0
     return min(max(0.0, seconds), RETRY_AFTER_MAX)

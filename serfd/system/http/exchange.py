@@ -88,7 +88,7 @@ def encode_request(method: str, target: str, headers: Mapping[str, str], body: b
         head = h11.Request(method=method, target=target, headers=lines)
         events = (head, h11.Data(body), h11.EndOfMessage())
         return b"".join(connection.send(event) or b"" for event in events)
-    except (h11.LocalProtocolError, UnicodeError):  # their messages would show the header
+    except h11.LocalProtocolError, UnicodeError:  # their messages would show the header
         raise ValueError("the method or a header is not valid in HTTP") from None
 
 

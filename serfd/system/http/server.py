@@ -94,7 +94,7 @@ class ServerOwner(typing.Protocol):
     def metrics(self) -> _Counters: ...
 
     @property
-    def as_task(self) -> "Callable[[Any], Deferred[Any]]": ...
+    def as_task(self) -> Callable[[Any], Deferred[Any]]: ...
 
     def failed(self, what: str, /) -> None: ...
 
@@ -116,7 +116,7 @@ class HttpServer(Factory):
         # the size of each among its clients.
         self.bodies = SharedBodies()
 
-    def buildProtocol(self, addr: IAddress | None) -> "HttpConnection | None":
+    def buildProtocol(self, addr: IAddress | None) -> HttpConnection | None:
         """Accept a client. If there are too many, close the connection of a silent one.
 
         Return None, which closes the new connection, if all others are being answered.
@@ -157,7 +157,7 @@ class HttpServer(Factory):
                 )
             )
 
-    def cut_off(self, client: "HttpConnection") -> None:
+    def cut_off(self, client: HttpConnection) -> None:
         """Disconnect a client that does not read."""
         self.agent.metrics.count("slow_clients")
         client.abort()
@@ -213,7 +213,7 @@ class HttpConnection(Protocol):
 
     transport: Any  # ITransport and IConsumer
 
-    def __init__(self, server: "HttpServer", source: str) -> None:
+    def __init__(self, server: HttpServer, source: str) -> None:
         """`source` is the client's IP address, or empty."""
         self.source = source
         self._server = server

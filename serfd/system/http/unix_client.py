@@ -20,13 +20,13 @@ class UnixHttp:
         self._reactor = reactor
         self._path = path
 
-    async def get(self, target: str) -> "StreamedResponse":
+    async def get(self, target: str) -> StreamedResponse:
         """Send a request for a path and query; return its response when the headers have come."""
         connection = h11.Connection(h11.CLIENT)
         headers = [("Host", "localhost"), ("User-Agent", "serfd"), ("Connection", "close")]
         try:
             events = h11.Request(method="GET", target=target, headers=headers), h11.EndOfMessage()
-        except (h11.LocalProtocolError, UnicodeError):
+        except h11.LocalProtocolError, UnicodeError:
             raise ValueError("the target is not valid in HTTP") from None
         try:
             stream = await ClientCreator(self._reactor, Stream).connectUNIX(self._path, None)

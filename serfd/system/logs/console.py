@@ -70,6 +70,6 @@ def _leads_to_journal(stream: TextIO) -> bool:
         return False
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError):  # not a file, or closed
+    except OSError, ValueError:  # not a file, or closed
         return False
     return journal == f"{status.st_dev}:{status.st_ino}"

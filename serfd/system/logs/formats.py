@@ -115,7 +115,7 @@ def message_of(record: logging.LogRecord) -> str:
     """Return a record's text, without secrets if it may quote an exception."""
     try:
         text = record.getMessage()
-    except (TypeError, ValueError, KeyError, IndexError):
+    except TypeError, ValueError, KeyError, IndexError:
         # A wrong format is a bug in serfd or a plugin, but logging must never interrupt the caller.
         text = f"{record.msg!r} does not fit its arguments {record.args!r}"
     is_serfds = record.name.partition(".")[0] == "serfd"

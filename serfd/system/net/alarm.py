@@ -28,7 +28,7 @@ class Clock(Protocol):
         """Call `function` after `delay` seconds."""
 
 
-def repeat(clock: Any, interval: float, function: Callable[[], object]) -> "Deferred[None]":
+def repeat(clock: Any, interval: float, function: Callable[[], object]) -> Deferred[None]:
     """Wait, call `function` and wait for its Deferred, until that fails or this is cancelled.
 
     Unlike `LoopingCall`, it does not install the global reactor in an embedding application.

@@ -189,7 +189,7 @@ class Driver:
         ask: Callable[Concatenate[float, P], Command[T]],
         *args: P.args,
         **kwargs: P.kwargs,
-    ) -> "Deferred[T]":
+    ) -> Deferred[T]:
         """Run a command on the node; fires with its result, or fails with a CommandError.
 
         Cancelling discards the result. A query is stopped; every other command still runs to
@@ -229,7 +229,7 @@ class Driver:
         answered: Callable[[Any], None],
         *args: P.args,
         **kwargs: P.kwargs,
-    ) -> "Deferred[T]":
+    ) -> Deferred[T]:
         """Like `run`; `answered` is called with each answer that arrives before the result."""
 
         @wraps(ask)

@@ -46,7 +46,7 @@ class OpenPort(Protocol):
         If `to` is the source of a received datagram, it leaves from the address that was asked.
         """
 
-    def close(self, *, keep: bool = False) -> "Deferred[None]":
+    def close(self, *, keep: bool = False) -> Deferred[None]:
         """Close the port. Fires when it is closed.
 
         With `keep`, the socket stays open for the next port at the same place, until
@@ -81,7 +81,7 @@ class Place(NamedTuple):
     group: str = ""
     is_unix: bool = False
 
-    def excludes(self, other: "Place") -> bool:
+    def excludes(self, other: Place) -> bool:
         """Whether no socket can be bound to `other` because of one that is bound to this."""
         # Two sockets with one port count as conflicting on any hosts. Without a port, as for unix
         # sockets, the host or path decides.
@@ -192,7 +192,7 @@ class _Port:
         with suppress(OSError):  # as if the network had lost it
             self._bound.socket.sendto(data, (host, to.port))
 
-    def close(self, *, keep: bool = False) -> "Deferred[None]":
+    def close(self, *, keep: bool = False) -> Deferred[None]:
         served, self._served = self._served, None
         if served is None:
             return succeed(None)

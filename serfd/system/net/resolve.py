@@ -155,7 +155,7 @@ async def _ask_in_turn(reactor: Any, name: str, servers: Sequence[tuple[str, int
             reply = await resolver.queryUDP(queries, timeout=(wait,))
             if reply.trunc:
                 reply = await resolver.queryTCP(queries, wait).addTimeout(wait, reactor)
-        except (TimeoutError, DNSQueryTimeoutError):
+        except TimeoutError, DNSQueryTimeoutError:
             continue
         except (OSError, ValueError, CannotListenError, ConnectError, ConnectionClosed) as error:
             why = str(error)

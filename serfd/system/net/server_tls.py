@@ -46,11 +46,11 @@ class ServerTls:
         """Return the TLS state of a new connection."""
         return SSL.Connection(self._context)
 
-    def wrap(self, factory: IProtocolFactory, clock: IReactorTime) -> "TlsFactory":
+    def wrap(self, factory: IProtocolFactory, clock: IReactorTime) -> TlsFactory:
         """Return a factory that wraps each connection of `factory` in TLS."""
         return TlsFactory(self, isClient=False, wrappedFactory=factory, clock=clock)
 
-    def replace_by(self, other: "ServerTls") -> None:
+    def replace_by(self, other: ServerTls) -> None:
         """Use the files of `other` for new connections; open connections are not affected."""
         self._context = other._context
 
@@ -133,7 +133,7 @@ def _key(path: str) -> Any:
         return load_pem_private_key(pem, password=None)
     except TypeError:
         raise _invalid("private_key", path, "a key with a passphrase cannot be used") from None
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise _invalid("private_key", path, "it contains no PEM private key") from None
 
 

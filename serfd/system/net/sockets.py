@@ -192,7 +192,7 @@ def find_group(name: str, *, key: str = "rpc_socket_group") -> int:
     """
     try:
         return grp.getgrnam(name).gr_gid if name else -1
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise ConfigError(
             f"{key}: there is no group {name!r} on this machine; `getent group` lists all groups"
         ) from None
@@ -235,7 +235,7 @@ def _remedy_if_interface(key: str, host: str) -> str:
     """Return "" unless the setting's host is the name of a network interface."""
     try:
         socket.if_nametoindex(host)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     if key == "bind":
         return f'it is a network interface; set interface = "{host}" (--iface) instead'
@@ -248,7 +248,7 @@ def _resolve_port(key: str, port: str) -> int:
         return int(port)
     try:
         return socket.getservbyname(port.lower(), "tcp")
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         raise ConfigError(
             f"{key}: {port!r} is neither a port from 0 to 65535 nor a service that this machine "
             "knows; `getent services` lists all services"

@@ -44,7 +44,7 @@ class Threads(Protocol):
 
     def run(
         self, pool: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
-    ) -> "Deferred[T]":
+    ) -> Deferred[T]:
         """Run a function in a thread of the named pool; fires with its result."""
 
 
@@ -58,7 +58,7 @@ class ThreadPools:
 
     def run(
         self, pool: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
-    ) -> "Deferred[T]":
+    ) -> Deferred[T]:
         """Run a function in a thread of the named pool; fires with its result."""
         is_own = pool in (FILES, PROGRAMS)
         call = partial(function, *args, **kwargs)
@@ -91,7 +91,7 @@ class _FirstThread:
         return is_taken
 
 
-def _serve(queue: "SimpleQueue[Callable[[], None] | None]", busy: Lock) -> None:
+def _serve(queue: SimpleQueue[Callable[[], None] | None], busy: Lock) -> None:
     while (work := queue.get()) is not None:
         work()
         del work  # it must not keep its owner alive while this thread waits
@@ -111,13 +111,13 @@ class Executors(ThreadPoolExecutor):
             self._by_name[pool] = ThreadPoolExecutor(POOL_SIZE, thread_name_prefix=pool)
         return self._by_name[pool]
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> "Future[T]":
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         return self.named(CURRENT_POOL.get()).submit(fn, *args, **kwargs)
 
 
 def for_a_thread(
     reactor: Any, function: Callable[[], T], *, may_hand_over: bool = False
-) -> "tuple[Deferred[T], Callable[[], None]]":
+) -> tuple[Deferred[T], Callable[[], None]]:
     """Return a Deferred for the result of `function`, and the callable that a thread must run.
 
     With `may_hand_over`, the result `HANDED_OVER` does not wake the reactor, and never fires.

@@ -37,7 +37,7 @@ class Listener(Protocol):
     def packet_received(self, data: bytes, source: Address) -> None:
         """A datagram has arrived."""
 
-    def stream_accepted(self, link: "StreamProtocol", peer: Address) -> StreamId | None:
+    def stream_accepted(self, link: StreamProtocol, peer: Address) -> StreamId | None:
         """A peer has connected. Returns None if the stream is refused."""
 
     def stream_received(self, stream: StreamId, data: bytes) -> None:

@@ -27,7 +27,7 @@ class Wakeup:
         for timer in self._waiting.values():
             timer.set_within(0)
 
-    def wait(self, timeout: float = inf) -> "Deferred[None]":
+    def wait(self, timeout: float = inf) -> Deferred[None]:
         """Wait for the next `wake`, or for `timeout` seconds."""
         waiting: Deferred[None] = Deferred(self._forget)
         timer = Timer(self._reactor, partial(self._end, waiting))
@@ -45,9 +45,9 @@ class Wakeup:
             await self.wait(left)
         return True
 
-    def _end(self, waiting: "Deferred[None]") -> None:
+    def _end(self, waiting: Deferred[None]) -> None:
         del self._waiting[waiting]
         waiting.callback(None)
 
-    def _forget(self, waiting: "Deferred[None]") -> None:
+    def _forget(self, waiting: Deferred[None]) -> None:
         self._waiting.pop(waiting).cancel()

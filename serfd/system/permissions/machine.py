@@ -107,7 +107,7 @@ class Machine(Struct, eq=False):
         try:
             command = [self.at("/usr/bin/pkaction"), "--version"]
             said = subprocess.run(command, capture_output=True, timeout=10, check=False).stdout
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             return ""
         found = re.search(rb"version (0\.(\d+))", said)  # after 0.120 came 121
         return found[1].decode() if found and int(found[2]) < _FIRST_POLKIT_WITH_RULES else ""

@@ -42,8 +42,8 @@ class DiskDeadline:
         return bool(self._overdue_work)
 
     def run(
-        self, begin: "Callable[P, Deferred[T]]", /, *args: P.args, **kwargs: P.kwargs
-    ) -> "Deferred[T]":
+        self, begin: Callable[P, Deferred[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Deferred[T]:
         """Begin work and return its result, as in `run(agent.in_thread, path.read_bytes)`.
 
         Fails with TimeoutError, which is an OSError, after 5 s; the work goes on. While the disk
@@ -51,7 +51,7 @@ class DiskDeadline:
         """
         return self.wait(lambda: self.watch(begin(*args, **kwargs)))
 
-    def watch(self, work: "Deferred[T]") -> "Deferred[T]":
+    def watch(self, work: Deferred[T]) -> Deferred[T]:
         """Count the disk as hanging if `work` takes more than 5 s, and return `work` itself.
 
         This is for a caller that must know the real outcome, however late it comes.
@@ -71,7 +71,7 @@ class DiskDeadline:
         cancel_timer = call_later(self._clock, WRITE_TIME_MAX, self._expire, key)
         return work.addBoth(ended)
 
-    def wait(self, begin: "Callable[[], Deferred[T]]") -> "Deferred[T]":
+    def wait(self, begin: Callable[[], Deferred[T]]) -> Deferred[T]:
         """Return the result of `begin()`, which may have to wait for work that is being watched.
 
         Fails with TimeoutError as soon as the disk hangs, and without calling `begin` if it hangs

@@ -30,7 +30,7 @@ class Lookups:
         self._held_back: dict[str, Waiters[None]] = {}
         """For each path that hangs, the further lookups that wait for it without a thread."""
 
-    def run(self, path: str, look: Callable[[], T]) -> "Deferred[T]":
+    def run(self, path: str, look: Callable[[], T]) -> Deferred[T]:
         """Call `look` in a thread, and return its result; at once if the disk answers quickly.
 
         This waits for as long as the disk takes. A caller with a time limit cancels the result.

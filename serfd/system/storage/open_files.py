@@ -15,7 +15,7 @@ def is_gone(path: str, opened: os.stat_result) -> bool:
     """Whether `path` no longer leads to a file that is open, and had this status."""
     try:
         return not os.path.samestat(os.stat(path), opened)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return True
     except OSError:
         return False  # a new file would fare no better

@@ -21,7 +21,7 @@ QUEUE_MAX = 1 << 20
 EXIT_WAIT_MAX = 1.0
 """Seconds for which a process that ends waits for its last lines to be written."""
 
-_queues: dict[int, "OutputQueue"] = {}
+_queues: dict[int, OutputQueue] = {}
 """The queue of each descriptor; both have the same if they lead to one file."""
 _streams: list[TextIOWrapper] = []
 """Keeps the streams open when a plugin replaces them with its own wrappers of their `buffer`."""
@@ -104,7 +104,7 @@ class OutputQueue:
             return data[os.pwritev(self._descriptor, [data], -1, os.RWF_NOWAIT) :]
         except BlockingIOError:
             return data
-        except (OSError, NotImplementedError):  # Terminals and older systems do not offer this.
+        except OSError, NotImplementedError:  # Terminals and older systems do not offer this.
             self._can_skip_thread = False
             return data
 

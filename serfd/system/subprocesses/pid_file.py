@@ -31,7 +31,7 @@ class Program(NamedTuple):
     """`BOOT_ID/START_TICKS` of the process; empty if it had ended before anybody looked."""
 
     @classmethod
-    def started(cls, pid: int, timeout: float | None) -> "Program":
+    def started(cls, pid: int, timeout: float | None) -> Program:
         """Return a program that has just started."""
         return cls(pid, math.inf if timeout is None else time.monotonic() + timeout, _birth(pid))
 
@@ -74,7 +74,7 @@ class PidFiles:
         try:
             _, pid, deadline, birth, *_ = Path(file).read_text().split()
             return Program(int(pid), float(deadline), birth)
-        except (FileNotFoundError, ValueError):  # ValueError: it had ended, or the power failed
+        except FileNotFoundError, ValueError:  # ValueError: it had ended, or the power failed
             return None
 
     def check_ended(self, file: str, kill_after: float) -> None:

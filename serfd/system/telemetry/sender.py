@@ -51,7 +51,7 @@ class Telemetry:
         self._pauses.start()
         _ = self._loop.start(FLUSH_INTERVAL)
 
-    def stop(self) -> "Deferred[Any]":
+    def stop(self) -> Deferred[Any]:
         """Send the rest. Fires when the sinks have sent it."""
         if self._loop.running:
             self._loop.stop()

@@ -28,7 +28,7 @@ class Sink(Protocol):
     def send(self, lines: Sequence[bytes]) -> None:
         """Send the lines, each with its newline, now or as soon as the server can be reached."""
 
-    def stop(self) -> "Deferred[None]":
+    def stop(self) -> Deferred[None]:
         """Send nothing more. Fires when everything that could be sent has been sent."""
 
 

@@ -43,7 +43,7 @@ class Statsd:
             _ = Deferred.fromCoroutine(self._look_up()).addErrback(self._failed)
         self._send_waiting()
 
-    def stop(self) -> "Deferred[None]":
+    def stop(self) -> Deferred[None]:
         """Send nothing more; lines that still wait are lost."""
         self._is_stopped = True
         if self._socket is not None:

@@ -50,7 +50,7 @@ class Statsite:
         elif self._running is None and not self._is_stopped:
             self._running = Deferred.fromCoroutine(self._keep_connected())
 
-    def stop(self) -> "Deferred[None]":
+    def stop(self) -> Deferred[None]:
         """Close the connection. Fires when what was written is sent, or the connection is lost."""
         self._is_stopped = True
         if self._running is None:
@@ -82,7 +82,7 @@ class Statsite:
                 failures += 1
                 await deferLater(self._reactor, RETRY.pause(failures))
 
-    async def _connect(self, failures: int) -> "_Connection":
+    async def _connect(self, failures: int) -> _Connection:
         found = await resolve(self._reactor, self._address, default_port=METRICS_PORT)
         to = found[failures % len(found)]  # after each failure, the next address
         creator = ClientCreator(self._reactor, _Connection, self._waiting)

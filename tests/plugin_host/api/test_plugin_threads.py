@@ -17,7 +17,7 @@ class Pool:
     def __init__(self) -> None:
         self.running: dict[object, Deferred[Any]] = {}
 
-    def run(self, pool: str, function: Callable[..., Any], *args: Any) -> "Deferred[Any]":
+    def run(self, pool: str, function: Callable[..., Any], *args: Any) -> Deferred[Any]:
         self.running[args[0]] = ended = Deferred[Any]()
         return ended
 
@@ -34,7 +34,7 @@ def agent(pool: Pool, serf_cluster: Any, monkeypatch: pytest.MonkeyPatch) -> Age
     return agent
 
 
-def outcomes(deferred: "Deferred[Any]") -> list[Any]:
+def outcomes(deferred: Deferred[Any]) -> list[Any]:
     found: list[Any] = []
     _ = deferred.addCallbacks(found.append, lambda failure: found.append(failure.value))
     return found

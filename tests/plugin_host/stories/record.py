@@ -47,7 +47,7 @@ class Event:
     name: str
     coalesces: bool
     ltime: int = 0
-    calls: list["Call"] = field(default_factory=list)
+    calls: list[Call] = field(default_factory=list)
     sender: str = ""
     sent_at: float = 0.0
     choice: Choice = EVERYBODY
@@ -77,7 +77,7 @@ class Life:
 
     member: str
     began: float
-    earlier: "Life | None"
+    earlier: Life | None
     stopping_at: float = inf
     ended: float = inf
     is_killed: bool = False
@@ -97,7 +97,7 @@ class Life:
     """When the hook `start` was called, and whether it worked."""
     reloads: list[float] = field(default_factory=list)
     statuses: list[Status] = field(default_factory=list)
-    calls: list["Call"] = field(default_factory=list)
+    calls: list[Call] = field(default_factory=list)
 
     def __repr__(self):
         return self.member

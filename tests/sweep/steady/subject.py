@@ -77,7 +77,7 @@ class Subject:
     def is_accepted(self):
         try:
             msgspec.convert(self._settings(), self.settings_type, dec_hook=decode_duration)
-        except (msgspec.ValidationError, ConfigError):
+        except msgspec.ValidationError, ConfigError:
             return False
         return True
 

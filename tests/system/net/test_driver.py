@@ -112,7 +112,7 @@ class Harness:
         self.events.append(event)
         self.listener(event)
 
-    def start(self) -> "Harness":
+    def start(self) -> Harness:
         self.driver.start(self.udp, self.publish, is_ipv6=self.is_ipv6)
         return self
 
@@ -124,7 +124,7 @@ class Harness:
             for member in event.members
         ]
 
-    def accept(self) -> tuple[Any, "Pipe"]:
+    def accept(self) -> tuple[Any, Pipe]:
         """Let a peer connect, and return the driver's end of the connection."""
         link = AcceptFactory(self.driver).buildProtocol(None)
         pipe = Pipe(peerAddress=IPv4Address("TCP", "127.0.0.1", 40_000))
@@ -145,7 +145,7 @@ class Pipe(StringTransport):
         self.no_delay = enabled
 
 
-def result_of(deferred: "Deferred[Any]") -> Any:
+def result_of(deferred: Deferred[Any]) -> Any:
     """Return the result of a Deferred that has fired, or the exception of its failure."""
     found: list[Any] = []
     deferred.addCallbacks(found.append, lambda failure: found.append(failure.value))

@@ -116,7 +116,7 @@ class Zone(ResolverBase):
         self.records: dict[bytes, list[dns.Record_SRV]] = {}
         self.queried: list[bytes] = []
 
-    def _lookup(self, name: bytes, cls: int, type: int, timeout: Any) -> "Deferred[Any]":
+    def _lookup(self, name: bytes, cls: int, type: int, timeout: Any) -> Deferred[Any]:
         self.queried.append(name)
         if name.startswith(b"_broken"):
             return fail(ResolverError())

@@ -15,7 +15,7 @@ class Threads:
         self.waiting: list[tuple[Callable[[], Any], Deferred[Any]]] = []
         self.hang = False
 
-    def defer(self, function: Callable[[], Any]) -> "Deferred[Any]":
+    def defer(self, function: Callable[[], Any]) -> Deferred[Any]:
         if not self.hang and getattr(function, "func", function).__name__ not in SLOW:
             return maybeDeferred(function)
         result: Deferred[Any] = Deferred()

@@ -26,7 +26,7 @@ class RecordingSink:
         assert lines
         self.lines += lines
 
-    def stop(self) -> "Deferred[None]":
+    def stop(self) -> Deferred[None]:
         self.is_stopped = True
         return succeed(None)
 

@@ -22,7 +22,7 @@ _MIX = 0x9E3779B97F4A7C15
 """An odd multiplier that spreads hashes: 2**64 divided by the golden ratio."""
 
 
-def rank(key: str | bytes, prefer: Sequence[str], hashes: Mapping[str, int]) -> "Rank":
+def rank(key: str | bytes, prefer: Sequence[str], hashes: Mapping[str, int]) -> Rank:
     """Return the order of members for a key, best one highest; all releases must agree on it.
 
     `hashes` has the result of `hash_of` for each name.

@@ -263,7 +263,7 @@ class Lease:
         self._status.facts.leader = name
         self._session.follow()
 
-    def adopt_terms(self, leader: "Lease", allowance: float) -> None:
+    def adopt_terms(self, leader: Lease, allowance: float) -> None:
         """Copy the quorum, duration and witnesses of `leader`, the lease that this one follows."""
         self.set_leader(leader._name)
         self._session.adopt_terms(leader._session, allowance)

@@ -43,7 +43,7 @@ class Survey(NamedTuple):
         return [report for own in self.reports.values() for report in own if report.key == key]
 
     @classmethod
-    def of(cls, answers: Mapping[str, list[Report] | NoAnswer]) -> "Survey":
+    def of(cls, answers: Mapping[str, list[Report] | NoAnswer]) -> Survey:
         """Sort the asked members by how they have answered."""
         result = cls({}, [], [])
         for member, answer in answers.items():

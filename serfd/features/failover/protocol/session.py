@@ -136,7 +136,7 @@ class Session:
         """Make this resource a follower, which ignores moves and drains from now on."""
         self.overrides.has_leader = True
 
-    def adopt_terms(self, leader: "Session", allowance: float) -> None:
+    def adopt_terms(self, leader: Session, allowance: float) -> None:
         """Copy the leader's quorum, term and witnesses, but allow `allowance` seconds to stop."""
         # A follower awaits no restart: it gives its lease back.
         own = self.state.known.terms

@@ -238,7 +238,7 @@ class OwnedResource:
 
     # What is known.
 
-    def _leader(self) -> "OwnedResource":
+    def _leader(self) -> OwnedResource:
         # The end of the chain as far as it is attached. If a resource that `follows` names is
         # missing, the result is a follower itself.
         return self if self._followed is None else self._followed._leader()
@@ -300,7 +300,7 @@ class OwnedResource:
         # without `needs_allowance`, nothing remains.
         return self.granted_until + (self._lease.terms.allowance - self._stop_time) / 2
 
-    def _parts(self) -> "list[OwnedResource]":
+    def _parts(self) -> list[OwnedResource]:
         """Return this resource, and all that follow it directly or through others."""
         return [self, *(part for follower in self._followers for part in follower._parts())]
 

@@ -61,7 +61,7 @@ class _Run(Struct):
     comparison: int
     answer: bytes | NoAnswer = NoAnswer.SILENT
     """Silent while the program runs."""
-    task: "Deferred[None] | None" = None
+    task: Deferred[None] | None = None
 
 
 class _Comparison(Struct):
@@ -71,7 +71,7 @@ class _Comparison(Struct):
     until: float
     """The end of the wait for scores, and then of the wait for the first of `offers_due`."""
     scores: dict[str, Decimal | None] = {}
-    questions: "dict[str, Deferred[bytes | NoAnswer]]" = {}
+    questions: dict[str, Deferred[bytes | NoAnswer]] = {}
     """By candidate, those whose answer is awaited."""
     offers_due: list[str] | None = None
     """Those still to get an offer, best one first; None while the scores are collected."""
@@ -227,7 +227,7 @@ class Scores:
         better = [name for name, score in scores.items() if score > own]
         return sorted(better, key=scores.__getitem__, reverse=True)
 
-    def _ask(self, member: str, ask: _Ask, *, timeout: float) -> "Deferred[bytes | NoAnswer]":
+    def _ask(self, member: str, ask: _Ask, *, timeout: float) -> Deferred[bytes | NoAnswer]:
         return self.agent.ask(member, self._topic, ask, timeout=timeout, interval=ASK_INTERVAL)
 
     def _ask_for_score(self, comparison: _Comparison, member: str) -> None:
@@ -314,7 +314,7 @@ class Scores:
         self._ends_of_runs.wake()
 
 
-def _cancel(work: "Deferred[Any]") -> None:
+def _cancel(work: Deferred[Any]) -> None:
     work.addErrback(Failure.trap, CancelledError).cancel()
 
 

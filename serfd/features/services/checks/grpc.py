@@ -110,7 +110,7 @@ class HealthCall:
             return _critical(f"gRPC status {code}: {cause}")
         try:
             status = _status_in(self._body)
-        except (ValueError, struct.error):
+        except ValueError, struct.error:
             return _critical("the answer is not a HealthCheckResponse")
         name = _STATUSES.get(status, f"serving status {status}")
         return Finding(Health.PASSING if name == "SERVING" else Health.CRITICAL, name)

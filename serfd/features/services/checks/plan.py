@@ -81,7 +81,7 @@ class CheckPlan(NamedTuple):
         return cls(check, interval, min(interval, timeout), *thresholds)
 
     @staticmethod
-    def limit_rate(plans: "Iterable[CheckPlan]", rate_max: float) -> None:
+    def limit_rate(plans: Iterable[CheckPlan], rate_max: float) -> None:
         """Raise ValueError if more than `rate_max` of these checks would start per second."""
         rate = fsum(1 / plan.interval for plan in plans if plan.check.ttl is None)
         if rate > rate_max:

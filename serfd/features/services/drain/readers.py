@@ -47,7 +47,7 @@ class _Job(Struct):
     """The work of one reading plugin to apply one drain or return, and its outcome so far."""
 
     number: int
-    request: "_Request"
+    request: _Request
     outcome: Outcome = Outcome.PENDING
     why: str = "applying the change"
     shared_as: str = ""

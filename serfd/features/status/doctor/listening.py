@@ -50,7 +50,7 @@ async def try_announced_address(reactor: Any, instance: Instance) -> list[NodePr
         )
         remedy = 'let the program listen there, and check it there, as with http = "/health"'
         return [NodeProblem("loopback", cause, remedy, nodes=(instance.member.name,), subject=name)]
-    except (ConnectError, TimeoutError, OSError, ValueError):
+    except ConnectError, TimeoutError, OSError, ValueError:
         pass
     return []
 

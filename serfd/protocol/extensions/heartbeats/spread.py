@@ -34,7 +34,7 @@ class Place:
     round_trip: float = math.inf
     """The fewest seconds in which it has answered this node."""
 
-    def closeness(self, other: "Place") -> int:
+    def closeness(self, other: Place) -> int:
         """How likely the two are to die together; 0 if nothing suggests it."""
         here, our_network = _locate(self.peer.addr)
         there, their_network = _locate(other.peer.addr)
