@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgpack
 
@@ -23,7 +23,6 @@ from serfd.client.errors import SerfError
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 from scripts.agent_process import AgentProcess, command_of, free_port
 
-T = TypeVar("T")
 Runs = float | Sequence[float]
 """The value of a single run, or that of each of several."""
 
@@ -402,7 +401,7 @@ def _ratio(number: float, digits: int) -> str:
     return f"{number:.{decimals}f}"
 
 
-def in_turn(
+def in_turn[T](
     measure: Callable[[str], T], runs: int, what: str, *, kinds: Sequence[str] = KINDS
 ) -> dict[str, list[T]]:
     """Results of `measure` for each kind. The kinds alternate, run after run."""

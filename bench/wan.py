@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from cluster import BIN, LIMIT, Streams, say, until
 
@@ -28,8 +28,6 @@ from serfd.client.errors import SerfError
 from serfd.sim.faults import Network
 from tests.end_to_end.hosts import INTERFACE, Host
 from tests.end_to_end.lossy_links import LossyLinks
-
-T = TypeVar("T")
 
 KINDS = {"serf": "Serf", "defaults": "serfd", "init": "serfd after `serfctl init`"}
 REGIONS = {("n1", "n2"): 0.010, ("n3", "n4"): 0.030, ("n5", "n6"): 0.095}
@@ -238,7 +236,7 @@ def measure(links: Links, folder: Path, queries: int, leaves: int) -> None:
     with ExitStack() as stack, ThreadPoolExecutor(len(KINDS)) as pool:
         sites = [Site(kind, links, folder, stack) for kind in KINDS]
 
-        def each(step: Callable[[Site], T]) -> list[T]:
+        def each[T](step: Callable[[Site], T]) -> list[T]:
             return list(pool.map(step, sites))
 
         def row(what: str, cells: Sequence[object]) -> None:

@@ -14,13 +14,12 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 from serfd.client.connection import Connection
 from serfd.client.errors import CannotConnect, RpcError
 from serfd.ctl.output import address_text
 
-T = TypeVar("T")
 Kind = Literal["serf", "serfd"]
 
 LIMIT = 60.0
@@ -37,7 +36,7 @@ _choice = random.Random(f"{BIN} {os.environ.get('PYTEST_XDIST_WORKER')}")
 _reservations: deque[socket.socket] = deque()
 
 
-def until(what: str, condition: Callable[[], T | None], *, limit: float = LIMIT) -> T:
+def until[T](what: str, condition: Callable[[], T | None], *, limit: float = LIMIT) -> T:
     """Call `condition` repeatedly until it returns something true, and return that.
 
     An agent that does not answer yet counts as false. Raises AssertionError with the last result.

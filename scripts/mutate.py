@@ -24,14 +24,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from queue import SimpleQueue
 from random import Random
-from typing import TypeVar
 
 ROOT = Path(__file__).parents[1]
 NOT_COPIED = shutil.ignore_patterns(".git", ".venv*", ".*_cache", "__pycache__", "build", "dist")
 FAST = "not slow and not daemon and not interop"
 
-ItemT = TypeVar("ItemT")
-ResultT = TypeVar("ResultT")
 
 COMPARISONS: dict[type[ast.cmpop], type[ast.cmpop]] = {
     ast.Lt: ast.LtE, ast.LtE: ast.Lt, ast.Gt: ast.GtE, ast.GtE: ast.Gt,
@@ -190,7 +187,9 @@ class Trees:
         for number in range(jobs):
             self._free.put(Tree(folder / str(number)))
 
-    def map(self, step: Callable[[Tree, ItemT], ResultT], items: Iterable[ItemT]) -> list[ResultT]:
+    def map[ItemT, ResultT](
+        self, step: Callable[[Tree, ItemT], ResultT], items: Iterable[ItemT]
+    ) -> list[ResultT]:
         """Call `step` with a free tree and each item; return the results in order."""
 
         def work(item: ItemT) -> ResultT:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -24,8 +24,6 @@ from tests.peer_stream import seal_as_peer
 
 VSN = bytes((1, 5, 2, 2, 5, 5))
 PLAIN = Envelope(compress=False)
-
-T = TypeVar("T")
 
 
 def address(name: str) -> Address:
@@ -122,7 +120,7 @@ class OneNode:
                 assert len(effect.data) <= 1405
                 self.sent += [(f"n{effect.to.host.rpartition('.')[2]}", m) for m in messages]
 
-    def take(self, kind: type[T]) -> list[tuple[str, T]]:
+    def take[T](self, kind: type[T]) -> list[tuple[str, T]]:
         """Return the messages of this kind sent since the last call, with their recipients.
 
         All other messages are dropped.
@@ -131,17 +129,17 @@ class OneNode:
         self.sent.clear()
         return found
 
-    def take_serf(self, kind: type[T]) -> list[tuple[str, T]]:
+    def take_serf[T](self, kind: type[T]) -> list[tuple[str, T]]:
         """Do the same for the messages of the Serf layer."""
         decoded = [(to, decode(user.payload)) for to, user in self.take(User)]
         found: list[tuple[str, T]] = [(to, m) for to, m in decoded if isinstance(m, kind)]
         return found
 
-    def gossiped(self, kind: type[T]) -> list[T]:
+    def gossiped[T](self, kind: type[T]) -> list[T]:
         """Do the same, but return each message once, without its recipients."""
         return list(dict.fromkeys(m for _, m in self.take_serf(kind)))
 
-    def take_effects(self, kind: type[T]) -> list[T]:
+    def take_effects[T](self, kind: type[T]) -> list[T]:
         """Return the effects of this kind since the last call; all others are dropped."""
         self.collect()
         found = [effect for effect in self.effects if isinstance(effect, kind)]

@@ -3,9 +3,7 @@
 import asyncio
 import selectors
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 DELIVERED_WITHIN = 0.002
 """Real seconds in which the system delivers what was sent on loopback."""
@@ -34,7 +32,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self._clock.now
 
 
-def run(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
+def run[T](main: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run `main()` on such a loop; warnings and debug checks are those of the test."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main())

@@ -13,7 +13,7 @@ from datetime import datetime
 from ipaddress import ip_address, ip_interface, ip_network
 from itertools import chain
 from math import inf
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 from urllib.parse import quote
 
 import msgspec
@@ -22,8 +22,6 @@ from twisted.internet import defer
 from serfd.hooks import BoundedMap, StreamedResponse, UnixHttp
 
 from . import responses
-
-T = TypeVar("T")
 
 RESPONSE_MAX = 16 << 20
 """The most bytes of a response from the engine, such as the list of containers."""
@@ -338,7 +336,7 @@ class Engine:
             self._gateways[ip] = next(subnets, "")
         return self._gateways.get(ip, "")
 
-    async def _optional(self, path: str, kind: type[T]) -> T | None:
+    async def _optional[T](self, path: str, kind: type[T]) -> T | None:
         """Return the response for `path`, decoded as `kind`; None if it is refused or invalid."""
         body = await self._get_if_offered(path)
         with suppress(EngineError):
@@ -390,7 +388,7 @@ async def _read_until_lost(response: StreamedResponse) -> bytes:
         return b""
 
 
-def _decoded(body: bytes, kind: type[T]) -> T:
+def _decoded[T](body: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=kind)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:

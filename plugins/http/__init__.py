@@ -232,7 +232,7 @@ class Plugin:
     @hookimpl
     def member_update(self, members: Sequence[Member], before: Sequence[Member]) -> None:
         """Report new tags and services to clients."""
-        changes = chain.from_iterable(map(differences, before, members))
+        changes = chain.from_iterable(map(differences, before, members, strict=True))
         self._changed("member-update", members, changes=list(islice(changes, DIFFERENCES_MAX)))
 
     @hookimpl

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from difflib import get_close_matches
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 from urllib.parse import unquote_to_bytes
 
 import msgspec
@@ -11,8 +11,6 @@ import msgspec
 from serfd.hooks import Agent, HttpAnswer, HttpRequest, parse_duration, problem
 
 from .access import Caller, Right
-
-T = TypeVar("T")
 
 JSON = "application/json"
 BODY_TYPES = (JSON, "application/merge-patch+json")
@@ -53,7 +51,7 @@ class Call(NamedTuple):
             raise Refused(400, f"{name} is {text!r}, expected a number of up to {digits} digits")
         return int(text)
 
-    def body(self, kind: type[T]) -> T:
+    def body[T](self, kind: type[T]) -> T:
         """Return the body, JSON. Raises Refused."""
         try:
             return msgspec.json.decode(self.request.body or b"{}", type=kind)

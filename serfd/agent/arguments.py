@@ -26,7 +26,6 @@ from typing import (
     Any,
     Literal,
     NamedTuple,
-    TypeVar,
     Union,
     cast,
     get_args,
@@ -41,9 +40,6 @@ from serfd.base.problems import NodeProblem
 from serfd.base.text import without_half_characters
 from serfd.config.durations import parse_duration
 from serfd.events import Member
-
-C = TypeVar("C", bound=type)
-F = TypeVar("F", bound=Callable[..., Any])
 
 _DURATIONS = frozenset({
     "timeout", "delay", "interval", "seconds", "since", "healthy_for", "hold", "settle", "lease",
@@ -92,7 +88,7 @@ class _Parameter(NamedTuple):
             ) from None
 
 
-def checks_arguments(kind: C) -> C:
+def checks_arguments[C: type](kind: C) -> C:
     """Let a class's public methods, also inherited ones, raise ArgumentError for wrong types."""
     members: dict[str, Any] = {}
     for base in reversed(kind.__mro__):
@@ -104,7 +100,7 @@ def checks_arguments(kind: C) -> C:
     return kind
 
 
-def checked(method: F) -> F:
+def checked[F: Callable[..., Any]](method: F) -> F:
     """Return a method or `__init__` that checks its arguments, by annotations read at first use."""
     parameters = cache(partial(_parameters, method))
 

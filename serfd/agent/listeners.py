@@ -1,12 +1,9 @@
 """`Listeners`: the functions that follow something in the agent."""
 
 from collections.abc import Callable, Iterator
-from typing import Generic, ParamSpec
-
-P = ParamSpec("P")
 
 
-class Listeners(Generic[P]):
+class Listeners[**P]:
     """Functions that are called in the order in which they were added.
 
     A listener may add and remove listeners; that takes effect from the next call of all.

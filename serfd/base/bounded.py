@@ -2,13 +2,9 @@
 
 from collections import OrderedDict
 from collections.abc import Callable, Sized
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class BoundedMap(OrderedDict[K, V]):
+class BoundedMap[K, V](OrderedDict[K, V]):
     """A mapping of at most `limit` entries. One more entry pushes out the oldest.
 
     As in any dict, a key that gets a new value keeps its place; `renew` makes it the newest. To
@@ -47,7 +43,7 @@ class Sizes:
     def __init__(self) -> None:
         self._gauges: dict[str, tuple[Sized | Callable[[], int], int | Callable[[], int]]] = {}
 
-    def mapping(self, what: str, limit: int) -> BoundedMap[K, V]:
+    def mapping[K, V](self, what: str, limit: int) -> BoundedMap[K, V]:
         """Return a new `BoundedMap` whose size is reported under the name `what`."""
         mapping: BoundedMap[K, V] = BoundedMap(limit)
         self.add(what, mapping, limit)

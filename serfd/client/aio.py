@@ -7,7 +7,7 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable, Coroutine
 from time import monotonic
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from . import commands, values
 from .commands import method
@@ -31,8 +31,6 @@ from .tls_files import TlsFiles
 from .views import View
 
 __all__ = ["Answers", "Client", "Events", "LogLines", "View", "connect"]
-
-T = TypeVar("T")
 
 
 def connect(
@@ -114,7 +112,7 @@ class _Driver:
 
         return future, wake
 
-    async def within(self, seconds: float | None, work: Coroutine[Any, Any, T]) -> T:
+    async def within[T](self, seconds: float | None, work: Coroutine[Any, Any, T]) -> T:
         async with asyncio.timeout(seconds):
             return await work
 

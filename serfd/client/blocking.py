@@ -7,7 +7,7 @@ in one go. Commands share a session; each stream has its own.
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterator, Mapping
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from weakref import finalize
 
 from . import commands, streams, values
@@ -18,8 +18,6 @@ from .roster import Roster
 from .sessions import Session, documented
 from .tls_files import TlsFiles
 from .views import Follower
-
-Result = TypeVar("Result")
 
 
 def connect(
@@ -117,7 +115,7 @@ class Client:
         """Close the connection. Streams have their own; the next command opens a new one."""
         self._session.driver.disconnect()
 
-    def ask(self, request: Request[Any, Result]) -> Result:
+    def ask[Result](self, request: Request[Any, Result]) -> Result:
         """Send a request of `serfd.client.commands`; return its result."""
         self._session.driver.catch_up()
         return run(self._session.ask(request))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from select import POLLIN, poll
 from time import monotonic, sleep  # noqa: TID251 - a client that blocks is what its user asked for
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from .dial import RECEIVE_SIZE, SIGNAL_DELAY_MAX, dial, write_failure
 from .errors import CannotConnect, SerfError
@@ -14,10 +14,8 @@ from .link import Link
 if TYPE_CHECKING:
     from .dial import Socket
 
-T = TypeVar("T")
 
-
-def run(work: Coroutine[Any, Any, T]) -> T:
+def run[T](work: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that awaits only a `BlockingDriver`, so never suspends."""
     try:
         work.send(None)
@@ -54,7 +52,7 @@ class BlockingDriver:
         """Block."""
         sleep(seconds)
 
-    async def within(self, seconds: float | None, work: Coroutine[Any, Any, T]) -> T:
+    async def within[T](self, seconds: float | None, work: Coroutine[Any, Any, T]) -> T:
         """Return the result of `work`. Raises TimeoutError if the agent is silent for `seconds`."""
         outer, self.silence_max = self.silence_max, seconds
         try:

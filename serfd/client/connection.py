@@ -17,13 +17,12 @@ from .protocol import Protocol
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
-    from typing import Any, TypeVar
+    from typing import Any
 
     from .commands import Request
     from .protocol import Message
     from .tls_files import TlsFiles
 
-    Raw = TypeVar("Raw")
 
 RECORDS_EARLY_MAX = 512
 """Records kept while another request waits for its reply; further records are dropped, as Go's
@@ -112,7 +111,7 @@ class Connection:
         finally:
             self._keeps_waiting = None
 
-    def ask(self, request: Request[Raw, Any]) -> Raw:
+    def ask[Raw](self, request: Request[Raw, Any]) -> Raw:
         """Send a request; return its result as the agent sent it. Raises as `call`."""
         return request.read(self.answer(request))
 

@@ -6,7 +6,7 @@ applied that. The stream's records wait in `inbox`, and `link` is the connection
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 from .commands import Request
 from .errors import Refused, RpcError, parsed
@@ -14,12 +14,10 @@ from .link import Inbox, Link
 from .refusals import DrainIncomplete, LastInstance
 from .values import Drain, Dropped
 
-Result = TypeVar("Result")
-
 _ERRORS = {"last-instance": LastInstance, "incomplete": DrainIncomplete}
 
 
-async def result_of(request: Request[Any, Result], link: Link, inbox: Inbox) -> Result:
+async def result_of[Result](request: Request[Any, Result], link: Link, inbox: Inbox) -> Result:
     """Read the records of `drain` or `undrain`, and return the result."""
     state: dict[str, Any] = {}
     while (record := await inbox.take()) is not None:

@@ -8,9 +8,8 @@ from __future__ import annotations
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any, TypeVar
+    from typing import Any
 
-    T = TypeVar("T")
 
 TOKEN_ADVICE = "The agent requires its rpc_auth: pass it with `auth`."
 
@@ -77,7 +76,7 @@ def no_answer(address: str, command: str, limit: float) -> NoAnswer:
     )
 
 
-def parsed(read: Callable[..., T], *found: Any) -> T:
+def parsed[T](read: Callable[..., T], *found: Any) -> T:
     """Return `read(*found)`, which takes apart what an agent sent.
 
     Raises RpcError if that does not have the expected shape.

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
 from copy import copy
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from .dial import UNIX_PREFIX, login_hint
 from .errors import SerfError
@@ -14,8 +14,6 @@ from .protocol import Message
 from .protocol import Protocol as RpcProtocol
 from .tls_files import TlsFiles
 from .values import Dropped
-
-T = TypeVar("T")
 
 
 class SessionDriver(Protocol):
@@ -30,7 +28,7 @@ class SessionDriver(Protocol):
     async def sleep(self, seconds: float) -> None:
         """Wait."""
 
-    async def within(self, seconds: float | None, work: Coroutine[Any, Any, T]) -> T:
+    async def within[T](self, seconds: float | None, work: Coroutine[Any, Any, T]) -> T:
         """Return the result of `work`. Raises TimeoutError, and cancels it, if it takes longer."""
 
     async def open(self, link: Link) -> None:

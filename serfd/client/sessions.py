@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Coroutine
 from inspect import Parameter, Signature, signature
-from typing import Any, TypeVar
+from typing import Any
 
 from . import commands, values
 from .commands import Request
@@ -15,9 +15,6 @@ from .dial import network_text
 from .errors import CannotConnect, NoAnswer, RpcError, no_answer
 from .link import Inbox, Link, SessionDriver
 from .tls_files import TlsFiles
-
-Result = TypeVar("Result")
-ClientClass = TypeVar("ClientClass", bound=type)
 
 CONNECT_TIME_MAX = 10.0
 """Seconds that connecting may take, unless the client's timeout is shorter."""
@@ -61,7 +58,7 @@ class Session:
             self._link = await self._connected()
         return self._link
 
-    async def ask(self, request: Request[Any, Result]) -> Result:
+    async def ask[Result](self, request: Request[Any, Result]) -> Result:
         """Send a request of `serfd.client.commands`; return its result."""
         if request.command in ("drain", "drain-until-gone", "undrain"):
             return await self._wait_for(request)
@@ -87,7 +84,7 @@ class Session:
         opening = link.open(request.command, request.body, size)
         return link, *await self._in_time(opening, request.command)
 
-    async def _wait_for(self, request: Request[Any, Result]) -> Result:
+    async def _wait_for[Result](self, request: Request[Any, Result]) -> Result:
         """Return the result of a command that sends records. Others are served meanwhile."""
         from .drains import result_of
 
@@ -117,7 +114,7 @@ class Session:
             raise
         return link
 
-    async def _in_time(
+    async def _in_time[Result](
         self,
         work: Coroutine[Any, Any, Result],
         command: str,
@@ -135,7 +132,7 @@ class Session:
             raise no_answer(self._address, command, limit) from None
 
 
-def documented(client: ClientClass) -> ClientClass:
+def documented[ClientClass: type](client: ClientClass) -> ClientClass:
     """Let `help` show the parameters of the methods that `commands.method` has made."""
     for method in vars(client).values():
         if hasattr(method, "request"):

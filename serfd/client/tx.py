@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet import defer, error
 from twisted.internet.defer import Deferred
@@ -39,9 +39,6 @@ from .views import View
 
 __all__ = ["Answers", "Client", "Events", "LogLines", "View", "connect"]
 
-Result = TypeVar("Result")
-T = TypeVar("T")
-
 
 def connect(
     reactor: Any,
@@ -74,7 +71,7 @@ class Client(LoopClient):
     join.
     """
 
-    def _ask_deferred(self, request: Request[Any, Result]) -> Deferred[Result]:
+    def _ask_deferred[Result](self, request: Request[Any, Result]) -> Deferred[Result]:
         return Deferred.fromCoroutine(self.ask(request))
 
     join = method(commands.join, _ask_deferred)
@@ -137,7 +134,7 @@ class _Driver:
     async def sleep(self, seconds: float) -> None:
         await deferLater(self._clock, seconds)
 
-    async def within(self, seconds: float | None, work: Coroutine[Any, Any, T]) -> T:
+    async def within[T](self, seconds: float | None, work: Coroutine[Any, Any, T]) -> T:
         if seconds is None:
             return await work
         try:

@@ -9,9 +9,7 @@ from serfd.base.text import cut, nearest
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
-    from typing import TypeVar
 
-    T = TypeVar("T")
 
 NAMED_MAX = 20
 """The most unknown keys that one error names; it counts the others."""
@@ -80,7 +78,7 @@ def _is_misspelling(key: str, known: str) -> bool:
     return written == right or bool(nearest(written, [right.lower()], cutoff=cutoff))
 
 
-def all_of(keys: Sequence[T], explain: Callable[[T], str]) -> str:
+def all_of[T](keys: Sequence[T], explain: Callable[[T], str]) -> str:
     """Return one error for several keys, from the error that `explain` returns for each."""
     text, *others = map(explain, keys[:NAMED_MAX])
     if len(keys) > NAMED_MAX:

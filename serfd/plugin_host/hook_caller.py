@@ -10,7 +10,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -40,8 +40,6 @@ from serfd.plugin_host.loading.mistakes import advice_for, own_line
 from serfd.system.http.messages import HttpAnswer
 from serfd.system.net.ports import Opener
 from serfd.system.net.threads import CURRENT_POOL, pool_of
-
-T = TypeVar("T")
 
 BLOCKING_MAX = 0.1
 """Seconds for which a plugin may hold the daemon's reactor before that counts as a stall."""
@@ -173,7 +171,7 @@ class HookCaller:
         path = self._plugin.found.path
         return advice_for(error, path), own_line(error, self._plugin.module_name, path)
 
-    def _as_task(self, awaitable: Awaitable[T]) -> Deferred[T]:
+    def _as_task[T](self, awaitable: Awaitable[T]) -> Deferred[T]:
         name = getattr(awaitable, "__qualname__", "a task")
         return self._tasks.start(awaitable, HookCall(name, about="()"))
 

@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec import structs
 
@@ -50,7 +50,6 @@ if TYPE_CHECKING:  # `plugin_host/child/` is imported only by a daemon that has 
     from serfd.plugin_host.child.supervisor import Child
     from serfd.plugin_host.child.template import Template
 
-T = TypeVar("T")
 
 LOAD_TIME = 30.0
 """The fewest seconds that a plugin gets for its import or `__init__`, without a `load_timeout`."""
@@ -78,7 +77,7 @@ def is_signal(error: Exception) -> bool:
     return isinstance(error.__cause__, SystemExit) and type(error.__cause__) is not SystemExit
 
 
-def without_waiting(steps: Coroutine[Any, Any, T]) -> T:
+def without_waiting[T](steps: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never has to wait, and return its result; fail if it does wait."""
     try:
         steps.send(None)
@@ -236,7 +235,7 @@ class Loader:
             sys.modules.setdefault(module.__name__, module)
         return loaded
 
-    async def _attempt(self, name: str, step: Coroutine[Any, Any, T]) -> T | LoadedPlugin | None:
+    async def _attempt[T](self, name: str, step: Coroutine[Any, Any, T]) -> T | LoadedPlugin | None:
         """Return the result of a step of loading a plugin. Raises ConfigError.
 
         If the step fails for a dropped file, report that, and return the plugin that keeps running
@@ -304,7 +303,7 @@ class Loader:
             )
         return await self._check_found(found, table, options)
 
-    async def _read(self, read: Callable[[], T]) -> T:
+    async def _read[T](self, read: Callable[[], T]) -> T:
         # A plugin's folder may have a virtual environment, with tens of thousands of files.
         return read() if self._blocking else await self.agent.in_thread(read)
 

@@ -10,8 +10,8 @@ from serfd.base.bounded import Sizes
 from serfd.base.errors import CommandError
 from serfd.base.limits import LimitedLog, event_lines
 from serfd.base.metrics import Metrics
-from serfd.protocol.effects import Command, Effect, Finish, NonceSource, Notify, T
-from serfd.protocol.timers import Args, TimedCalls
+from serfd.protocol.effects import Command, Effect, Finish, NonceSource, Notify
+from serfd.protocol.timers import TimedCalls
 
 
 class Log:
@@ -94,16 +94,18 @@ class Context:
         """Return `now` on the wall clock, in seconds since 1970; only for people."""
         return self.epoch + self.now
 
-    def call_later(self, seconds: float, method: Callable[[*Args], None], *args: *Args) -> None:
+    def call_later[*Args](
+        self, seconds: float, method: Callable[[*Args], None], *args: *Args
+    ) -> None:
         """Make this call after so many seconds. If the call is set already, move it."""
         self.timers.set((method, args), self.now + seconds)
 
-    def notify(self, listener: Callable[[*Args], None] | None, *args: *Args) -> None:
+    def notify[*Args](self, listener: Callable[[*Args], None] | None, *args: *Args) -> None:
         """Have the driver call a function of the node's owner, unless the owner has set none."""
         if listener is not None:
             self.effects.append(Notify(partial(listener, *args)))
 
-    def finish(self, command: Command[T], result: T | CommandError) -> None:
+    def finish[T](self, command: Command[T], result: T | CommandError) -> None:
         """Report the result of a command to the node's owner."""
         self.effects.append(Finish(command, result))
 

@@ -5,12 +5,10 @@ in one ordered list. They are named tuples because a busy node creates thousands
 """
 
 from collections.abc import Callable
-from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from serfd.base.errors import CommandError
 from serfd.events import Event, QueryAnswer, QueryDone
-
-T = TypeVar("T")
 
 StreamId: TypeAlias = int
 """The number of a TCP connection. The protocol numbers all streams, both opened and accepted."""
@@ -38,7 +36,7 @@ class OwnAddress(Address):
     """
 
 
-class Command(Generic[T]):
+class Command[T]:
     """Identifies a command of the node's owner. `Finish` carries its result, of type T."""
 
     __slots__ = ("what",)
@@ -90,7 +88,7 @@ class Notify(NamedTuple):
     listener: Callable[[], None]
 
 
-class Finish(NamedTuple, Generic[T]):
+class Finish[T](NamedTuple):
     """Report the result of a command to the node's owner."""
 
     command: Command[T]

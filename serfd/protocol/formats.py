@@ -8,15 +8,13 @@ docs/spec/formats.md states that rule, and this module carries it out.
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from types import UnionType
-from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, NamedTuple, TypeAlias, Union, get_args, get_origin
 
 import msgspec
 
 from serfd.base.problems import NodeProblem
 from serfd.base.text import cut
 from serfd.config.durations import decode_duration
-
-T = TypeVar("T")
 
 NAMED_MAX = 3
 """Unknown parts of one file or message that a problem names; it counts the others."""
@@ -69,7 +67,7 @@ class Unknowns:
         """Whether an entry was left out, and not only a key ignored."""
         return any(part.fault for part in self._parts)
 
-    def read(
+    def read[T](
         self, value: Any, kind: type[T], *, at: Sequence[str] = (), identity: Collection[str] = ()
     ) -> T:
         """Return a value as this type, without its unknown keys and its unreadable entries.
@@ -86,7 +84,7 @@ class Unknowns:
         self._identifying = identity
         return self._read(value, kind, tuple(at), is_entry=False)[1]  # type: ignore[no-any-return]
 
-    def read_entry(self, value: Any, kind: type[T], *, at: Sequence[str]) -> T:
+    def read_entry[T](self, value: Any, kind: type[T], *, at: Sequence[str]) -> T:
         """Like `read`, for one entry or a part of one: nothing in it may be left out."""
         return self._read(value, kind, tuple(at), is_entry=True)[1]  # type: ignore[no-any-return]
 

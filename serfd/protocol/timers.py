@@ -6,10 +6,7 @@ method with its arguments.
 
 from collections.abc import Callable, Hashable
 from heapq import heappop, heappush
-from typing import Any, Generic, TypeVar, TypeVarTuple
-
-TimerT = TypeVar("TimerT", bound=Hashable)
-Args = TypeVarTuple("Args")
+from typing import Any
 
 SLICE_GAP = 0.001
 """Seconds between the slices into which long work is split, so that the reactor can run between."""
@@ -17,7 +14,7 @@ BLANKS_MAX = 60
 """Entries of moved and cancelled timers that may stay, besides one for each timer that is set."""
 
 
-class Timers(Generic[TimerT]):
+class Timers[TimerT: Hashable]:
     """A heap of deadlines in monotonic seconds.
 
     Timers with the same deadline fire in the order in which they were set.
@@ -102,19 +99,21 @@ class TimedCalls(Timers[tuple[Callable[..., object], tuple[Any, ...]]]):
 
     __slots__ = ()
 
-    def call_at(self, deadline: float, method: Callable[[*Args], None], *args: *Args) -> None:
+    def call_at[*Args](
+        self, deadline: float, method: Callable[[*Args], None], *args: *Args
+    ) -> None:
         """Have `call_due` make this call at `deadline`. If the call is set already, move it."""
         self.set((method, args), deadline)
 
-    def cancel_call(self, method: Callable[[*Args], None], *args: *Args) -> None:
+    def cancel_call[*Args](self, method: Callable[[*Args], None], *args: *Args) -> None:
         """Remove this call, if it is set."""
         self.cancel((method, args))
 
-    def is_set(self, method: Callable[[*Args], None], *args: *Args) -> bool:
+    def is_set[*Args](self, method: Callable[[*Args], None], *args: *Args) -> bool:
         """Return whether this call is still to come."""
         return (method, args) in self._entries
 
-    def time_of(self, method: Callable[[*Args], None], *args: *Args) -> float | None:
+    def time_of[*Args](self, method: Callable[[*Args], None], *args: *Args) -> float | None:
         """Return when this call is due, or None if it is not set."""
         return self.deadline((method, args))
 

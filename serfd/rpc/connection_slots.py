@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Collection
 from enum import IntEnum
 from ipaddress import ip_address
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from serfd.base.address import unmap_host
 from serfd.base.limits import network_of
@@ -46,9 +46,6 @@ class Occupant(Protocol):
         """What it does with its slot."""
 
 
-Client = TypeVar("Client", bound=Occupant)
-
-
 def source_of(host: str) -> str:
     """Return whose share a client counts in; all clients on this machine are one source."""
     return LOCAL if ip_address(unmap_host(host)).is_loopback else network_of(host)
@@ -59,7 +56,9 @@ def is_full(clients: Collection[Occupant], source: str) -> bool:
     return len(clients) >= (CLIENTS_MAX if source == LOCAL else CLIENTS_MAX - LOCAL_SLOTS)
 
 
-def choose_evicted(clients: Collection[Client], source: str, now: float) -> Client | None:
+def choose_evicted[Client: Occupant](
+    clients: Collection[Client], source: str, now: float
+) -> Client | None:
     """Return the client to evict for a new client from `source`; None to refuse the new client.
 
     Clients with the least use of their slot come first; among equals, remote clients before local

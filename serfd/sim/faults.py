@@ -8,9 +8,6 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from enum import Enum
 from random import Random
-from typing import TypeVar
-
-T = TypeVar("T")
 
 RETRANSMIT = 0.2
 """Seconds after which TCP sends a lost segment again; doubled after each attempt."""
@@ -137,7 +134,7 @@ class Network:
 
 
 @contextmanager
-def _listed(entries: list[T], entry: T) -> Iterator[None]:
+def _listed[T](entries: list[T], entry: T) -> Iterator[None]:
     """Keep `entry` in `entries` for the duration of the block."""
     entries.append(entry)
     try:

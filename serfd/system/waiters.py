@@ -1,15 +1,12 @@
 """Ways to wait: `gathered`; and `Waiters` and `shielded`, whose cancellation spares the work."""
 
 from collections.abc import Iterable
-from typing import Generic, TypeVar
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.python.failure import Failure
 
-T = TypeVar("T")
 
-
-class Waiters(Generic[T]):
+class Waiters[T]:
     """Gives each caller a Deferred of its own, so that cancelling one ends only that wait.
 
     Unlike with a `Wakeup`, the callers go on at once, inside `fire`.
@@ -32,7 +29,7 @@ class Waiters(Generic[T]):
             waiting.pop(0).callback(outcome)
 
 
-async def gathered(work: Iterable[Deferred[T]]) -> list[T]:
+async def gathered[T](work: Iterable[Deferred[T]]) -> list[T]:
     """Return the results of all the work, or raise the first error as it is."""
     try:
         return await gatherResults(work, consumeErrors=True)
@@ -40,7 +37,7 @@ async def gathered(work: Iterable[Deferred[T]]) -> list[T]:
         error.subFailure.raiseException()
 
 
-def shielded(work: Deferred[T]) -> Deferred[T]:
+def shielded[T](work: Deferred[T]) -> Deferred[T]:
     """Return a Deferred that takes over the outcome of `work`, but does not cancel it."""
     outcome: Deferred[T] = Deferred()
     _ = work.chainDeferred(outcome)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct
 from twisted.internet.address import IPv4Address
@@ -17,8 +17,6 @@ from serfd.base.errors import ConfigError
 from serfd.protocol.effects import Address
 from serfd.system.net.ports import OpenPort, Received
 from serfd.system.net.sockets import split_setting
-
-T = TypeVar("T")
 
 CLIENT = "127.0.0.1"
 """The default address of clients."""
@@ -148,7 +146,7 @@ def _check_free(key: str, where: str, taken: dict[str, Any]) -> None:
         raise ConfigError(f"cannot listen on {where} ({key}): Address already in use")
 
 
-def _listener_at(where: str, open_ports: dict[str, T]) -> T:
+def _listener_at[T](where: str, open_ports: dict[str, T]) -> T:
     if where not in open_ports:
         others = f"; the open ports are {', '.join(open_ports)}" if open_ports else ""
         raise ConnectionRefusedError(f"no plugin listens on {where}{others}")

@@ -11,14 +11,11 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from ctypes import CDLL, get_errno
 from ipaddress import ip_interface
-from typing import TypeVar
 
 import pytest
 
 from plugins.vip.kernel import find
 from tests.programs import require
-
-T = TypeVar("T")
 
 INTERFACE = "eth0"
 SAMPLE_INTERVAL = 0.02
@@ -56,7 +53,7 @@ class Host:
         )
         return done.stdout
 
-    def call(self, function: Callable[..., T], *args: object) -> T:
+    def call[T](self, function: Callable[..., T], *args: object) -> T:
         """Call a function in a thread that is in the namespace."""
         return self._thread.submit(function, *args).result()
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -23,15 +23,13 @@ from scripts.agent_process import free_port as free_port
 from serfd.client.connection import Connection
 from serfd.client.errors import ConnectionClosed
 
-T = TypeVar("T")
-
 LOCAL = "-profile=local"
 """The option for short timeouts. It gossips each message only twice: with more than three members,
 one of them may learn of it only in its next push/pull."""
 LOG_LINES_SHOWN = 150
 
 
-def until_is(what: str, look: Callable[[], T], expected: T, limit: float = LIMIT) -> None:
+def until_is[T](what: str, look: Callable[[], T], expected: T, limit: float = LIMIT) -> None:
     """Wait until `look` returns exactly `expected`."""
     last: list[object] = []
 

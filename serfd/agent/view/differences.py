@@ -44,9 +44,9 @@ def differences(old: Member, new: Member) -> Iterator[Difference]:
 def _trimmed(old: Sequence[Service], new: Sequence[Service]) -> list[Sequence[Service]]:
     """Return both without the objects that they share at their start and at their end."""
     # This only saves time: what is the same object in both cannot differ.
-    start = sum(takewhile(bool, map(is_, old, new)))
+    start = sum(takewhile(bool, map(is_, old, new, strict=False)))
     old, new = old[start:], new[start:]
-    end = sum(takewhile(bool, map(is_, reversed(old), reversed(new))))
+    end = sum(takewhile(bool, map(is_, reversed(old), reversed(new), strict=False)))
     return [old[: len(old) - end], new[: len(new) - end]]
 
 

@@ -59,7 +59,8 @@ def stop_deploy(given: Parsed) -> str:
             answers |= {name: {"error": _SILENT} for name in members}
     answers = dict(sorted(answers.items()))
     as_json = wants_json(given)
-    say(json_text(answers) if as_json else "".join(map(_line, answers, answers.values())))
+    lines = map(_line, answers, answers.values(), strict=True)
+    say(json_text(answers) if as_json else "".join(lines))
     if not any(answer.get("state") in ("stopped", "finishing") for answer in answers.values()):
         hint = secret_hint(answers.values())
         raise CommandFailure(f"No member has stopped the deploy of {escape_line(service)}{hint}")

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Mapping
 from math import inf
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred
@@ -21,8 +21,6 @@ from serfd.system.storage.outdated_files import set_aside
 from serfd.system.subprocesses.pid_file import boot_id
 from serfd.system.timer import Timer
 
-T = TypeVar("T")
-
 FILE = "last-health.json"
 STOP_TIME_MAX = 60.0
 """The most seconds that serfd may be down and still trust the check results of its last run."""
@@ -32,7 +30,7 @@ that timestamp tells the next run for how long serfd was down, so it must be muc
 `STOP_TIME_MAX`."""
 
 
-class _Stored(Struct, Generic[T], frozen=True):
+class _Stored[T](Struct, frozen=True):
     boot: str
     stopped_at: float | None
     """When serfd was last known to run, in seconds since the machine's boot (the reactor's clock).
@@ -42,7 +40,7 @@ class _Stored(Struct, Generic[T], frozen=True):
     healthy: Mapping[str, T]
 
 
-class LastResults(Generic[T]):
+class LastResults[T]:
     """A file that carries what serfd last knew about its services over a restart of serfd.
 
     The results are the status of each check by its id, or the provided instances by their plugin.

@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -16,8 +16,6 @@ from serfd.features.services.definitions import Definitions, validate_path
 from serfd.features.services.last_provisions import LastProvisions
 from serfd.features.services.own_instances import OwnInstances
 from serfd.features.services.provisions import ProvidedInstance, Provisions
-
-T = TypeVar("T")
 
 _log = logging.getLogger("serfd.services")
 
@@ -177,7 +175,7 @@ class Registrations:
         return self._last_checked_for_room
 
 
-def _without(values: Mapping[str, T], key: str) -> dict[str, T]:
+def _without[T](values: Mapping[str, T], key: str) -> dict[str, T]:
     return {k: v for k, v in values.items() if k != key}
 
 

@@ -6,15 +6,12 @@ A new release may add a setting whose name some plugin already uses. The name st
 import inspect
 from collections.abc import Container
 from copy import copy
-from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
-S = TypeVar("S", bound=Struct)
 
-
-def common_settings(settings: S, defaults: S, shared: Container[str]) -> S:
+def common_settings[S: Struct](settings: S, defaults: S, shared: Container[str]) -> S:
     """Return `defaults`, an instance of serfd's base class, with the settings meant for serfd.
 
     A subclass may redeclare the `shared` settings, to give them other defaults. Any other name that

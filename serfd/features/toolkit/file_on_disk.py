@@ -13,7 +13,7 @@ import os
 import shutil
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 
@@ -22,8 +22,6 @@ from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.system.storage import atomic_file
 from serfd.system.storage.disk_deadline import DiskDeadline
 from serfd.system.storage.writer import eagerly
-
-T = TypeVar("T")
 
 
 class _ReloadEdit(NamedTuple):
@@ -169,7 +167,7 @@ class FileOnDisk:
         self.forget_edit()
         return True
 
-    def _in_thread(
+    def _in_thread[T](
         self, function: Callable[..., T], *args: object, **kwargs: object
     ) -> Deferred[T]:
         """Call a function in a thread, and report while the disk hangs.

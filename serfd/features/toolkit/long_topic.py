@@ -7,14 +7,14 @@ messages through the plugin's agent, so that the answering ends when the plugin 
 from collections.abc import Callable
 from typing import Any
 
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from serfd.agent import surveys
-from serfd.agent.surveys import A, Q
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
 
-class LongTopic(surveys.LongTopic[Q, A]):
+class LongTopic[Q: Struct, A](surveys.LongTopic[Q, A]):
     """A topic of a plugin whose answers may have up to 1 MiB. Create it in `start`."""
 
     def __init__(

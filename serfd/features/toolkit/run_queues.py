@@ -8,7 +8,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
 
@@ -49,10 +49,7 @@ class RunLimits(NamedTuple):
     """Runs of one queue that wait; the oldest is dropped for one more."""
 
 
-R = TypeVar("R", bound=QueuedRun)
-
-
-class RunQueues(Generic[R]):
+class RunQueues[R: QueuedRun]:
     """Starts each run when its queue, its event and the limits allow.
 
     The runs of one event start one after the other; those of different events run side by side.
@@ -148,7 +145,7 @@ class RunQueues(Generic[R]):
 
 
 @dataclass(eq=False, repr=False)
-class _Queue(Generic[R]):
+class _Queue[R: QueuedRun]:
     """The runs that wait for their turn, in the order of their events."""
 
     _logger: logging.Logger

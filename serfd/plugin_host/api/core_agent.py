@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial, wraps
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from twisted.internet.defer import Deferred, DeferredSemaphore
 from twisted.internet.interfaces import IProtocolFactory
@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 from serfd import __version__
 from serfd.agent import asking
 from serfd.agent.arguments import checks_arguments
-from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic
+from serfd.agent.asking import INTERVAL, TIMEOUT, NoAnswer, Topic
 from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.history import READ_DEFAULT
 from serfd.agent.outages.outage import Outage
@@ -53,8 +53,6 @@ from serfd.system.waiters import shielded
 if TYPE_CHECKING:
     from serfd.agent.agent import Agent
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 OUTPUT_MAX = 65_536
 """By default, `run` keeps this many bytes of the end of a program's output."""
@@ -194,7 +192,7 @@ class CorePluginAgent(ClusterAgent):
 
     # Questions to one member.
 
-    def ask(
+    def ask[Q, A](
         self,
         member: str | None,
         topic: Topic[Q, A],
@@ -215,7 +213,7 @@ class CorePluginAgent(ClusterAgent):
             self._agent, member or "", own, question, timeout=timeout, interval=interval
         )
 
-    def answer(self, topic: Topic[Q, A], reply: Reply[Q, A]) -> Callable[[], None]:
+    def answer[Q, A](self, topic: Topic[Q, A], reply: Reply[Q, A]) -> Callable[[], None]:
         """Answer a topic's questions while the plugin runs; return a function that ends this.
 
         `reply(member, question)` is called as `later` calls a function, and replaces an earlier one
@@ -253,7 +251,7 @@ class CorePluginAgent(ClusterAgent):
 
     # Work that takes time.
 
-    def in_thread(
+    def in_thread[**P, T](
         self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> "Deferred[T]":
         """Run blocking code in a thread; return its result.
@@ -325,7 +323,7 @@ class CorePluginAgent(ClusterAgent):
             self._has_warned_of_sleep = True
             self.logger.warning("agent.sleep() was never awaited, so the plugin has not waited")
 
-    def later(
+    def later[**P](
         self, delay: float, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs
     ) -> Callable[[], None]:
         """Call a function once, after `delay` seconds; return a function that cancels the call.
@@ -336,7 +334,7 @@ class CorePluginAgent(ClusterAgent):
         """
         return self._subscriptions.timer(delay, _step(function, args, kwargs), is_repeated=False)
 
-    def every(
+    def every[**P](
         self, interval: float, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs
     ) -> Callable[[], None]:
         """Call a function repeatedly, each time as `later` does.
@@ -470,7 +468,7 @@ class CorePluginAgent(ClusterAgent):
         """Describe work that the plugin is still doing outside of hooks; empty if there is none."""
         return next(filter(None, (work() for work in self._unfinished)), "")
 
-    def shared(self, kind: type[T]) -> T:
+    def shared[T](self, kind: type[T]) -> T:
         """Return the one instance of a class that this node's plugins in this process share."""
         instances = self._agent.shared_by_plugins
         if kind not in instances:
@@ -607,7 +605,9 @@ class PluginThreads:
             for listeners in late:
                 listeners.append(ended)
 
-    def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> "Deferred[T]":
+    def run[**P, T](
+        self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+    ) -> "Deferred[T]":
         """Run a function as soon as a thread is free, and return its result.
 
         Cancelling discards the result. A function that has started keeps its thread until it

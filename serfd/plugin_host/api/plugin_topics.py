@@ -11,7 +11,7 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from serfd.agent import asking
-from serfd.agent.asking import A, Carrier, Encoding, NoAnswer, Q, Topic
+from serfd.agent.asking import Carrier, Encoding, NoAnswer, Topic
 from serfd.plugin_host.api.subscriptions import Caller, End, Subscriptions
 from serfd.protocol.gossip.questions import Question
 
@@ -23,7 +23,8 @@ their repetition."""
 REPETITIONS_MAX = 4
 """Copies of a question that get its answer, if they arrive while a coroutine works on it."""
 
-T = TypeVar("T")
+Q = TypeVar("Q")
+A = TypeVar("A")
 Reply: TypeAlias = Callable[[str, Q], A | NoAnswer | Awaitable[A | NoAnswer]]
 
 
@@ -49,7 +50,7 @@ class PluginTopics:
         # A new `answer` replaces the earlier one for its topic.
         self._end_by_topic: dict[str, End] = {}
 
-    def request(
+    def request[Q, A](
         self,
         member: str,
         topic: Topic[Q, A],
@@ -64,7 +65,7 @@ class PluginTopics:
             self._carrier, member, own, question, timeout=timeout, interval=interval
         )
 
-    def answer(self, topic: Topic[Q, A], reply: Reply[Q, A]) -> End:
+    def answer[Q, A](self, topic: Topic[Q, A], reply: Reply[Q, A]) -> End:
         """See `PluginAgent.answer`."""
         own = self.own_topic(topic)
 
@@ -80,7 +81,7 @@ class PluginTopics:
         end = self._end_by_topic[own.name] = self.answers.add(begin)
         return end
 
-    def own_topic(self, topic: Topic[Q, A]) -> Topic[Q, A]:
+    def own_topic[Q, A](self, topic: Topic[Q, A]) -> Topic[Q, A]:
         """Return the topic under the plugin's name, with encodings that check each message."""
         name = name_on_the_wire(self._plugin, topic.name)
         return Topic(name, _checked(topic.question, "question"), _checked(topic.answer, "answer"))
@@ -124,7 +125,7 @@ class _Replies(Struct, eq=False):
         return None
 
 
-def _checked(encoding: Encoding[T], what: str) -> Encoding[T]:
+def _checked[T](encoding: Encoding[T], what: str) -> Encoding[T]:
     """Return an encoding that raises ValueError for a message that the receiver would drop."""
 
     def encode(value: T) -> bytes:

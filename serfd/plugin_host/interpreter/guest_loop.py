@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
@@ -22,8 +22,6 @@ from twisted.python.failure import Failure
 from serfd.plugin_host.interpreter.attribution import OWNER, Owner
 from serfd.plugin_host.interpreter.guest_tasks import Guest, Task, switch_to
 from serfd.system.net.threads import Executors
-
-T = TypeVar("T")
 
 log = logging.getLogger("serfd.hooks.asyncio")
 
@@ -59,7 +57,7 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         self.set_exception_handler(_log_error)
         self.set_default_executor(Executors())
 
-    def at_once(self, act: Callable[[], T]) -> T:
+    def at_once[T](self, act: Callable[[], T]) -> T:
         """Call `act`, and then at once the callbacks that it has scheduled; return its result.
 
         So, as in Twisted, a coroutine resumes without waiting for the next iteration.

@@ -5,15 +5,13 @@ from abc import ABCMeta
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet import defer
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from serfd.plugin_host.interpreter.attribution import OWNER
-
-T = TypeVar("T")
 
 StockTask = asyncio.Task
 
@@ -22,7 +20,7 @@ class Guest(asyncio.AbstractEventLoop):
     """What tasks need of `GuestLoop`, the plugins' loop."""
 
     # Calls `act`, and then the callbacks that it has scheduled, without waiting for an iteration.
-    def at_once(self, act: Callable[[], T]) -> T:
+    def at_once[T](self, act: Callable[[], T]) -> T:
         raise NotImplementedError
 
     # Returns the context for a new task, with `OWNER` set if the task can be traced to a plugin.
@@ -133,5 +131,5 @@ class _Wait(asyncio.Future[Any]):
             loop.at_once(partial(self.set_result, result))
 
 
-async def _awaiting(awaitable: Awaitable[T]) -> T:
+async def _awaiting[T](awaitable: Awaitable[T]) -> T:
     return await awaitable

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from msgspec import Struct
 from twisted.internet.defer import CancelledError, Deferred, succeed
@@ -22,7 +22,6 @@ from serfd.plugin_host.interpreter.attribution import Owner
 from serfd.plugin_host.interpreter.guest_loop import GuestLoop
 from serfd.plugin_host.interpreter.guest_tasks import Steps, StockTask
 
-T = TypeVar("T")
 AnyTask: TypeAlias = "asyncio.Task[Any]"
 
 CLEANUP_TIME = 1.0
@@ -47,7 +46,7 @@ class PluginTasks(Struct, eq=False):
     has_stopped: bool = False
     _unfinished_own_tasks: dict[AnyTask, None] = {}
 
-    def start(self, awaitable: Awaitable[T], call: HookCall) -> Deferred[T]:
+    def start[T](self, awaitable: Awaitable[T], call: HookCall) -> Deferred[T]:
         """Like `Deferred.fromCoroutine`, but the coroutine may also use asyncio."""
         context = copy_context()
         Owner(self, call).take_over(context)

@@ -7,7 +7,7 @@ be days later, and without the plugin's name.
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 from weakref import ref
 
 from twisted.internet.defer import CancelledError, Deferred, fail
@@ -16,13 +16,11 @@ from twisted.python.failure import Failure
 
 from serfd.base.errors import NodeStopped
 
-C = TypeVar("C", bound=type)
-
 UNAWAITED_TIME = 30.0
 """Seconds in which a plugin may still await a failed call whose Deferred it has kept."""
 
 
-def reports_unawaited_failures(kind: C) -> C:
+def reports_unawaited_failures[C: type](kind: C) -> C:
     """Let the methods that return a Deferred pass unhandled failures to `_report_unawaited`."""
     for name in dir(kind):
         method = getattr(kind, name)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec import Struct, structs
 from pluggy import HookimplMarker
@@ -55,8 +55,6 @@ _FILE_NAME_MAX = 255
 
 _imported_versions: dict[tuple[str, str], str] = {}
 """The version that this process has imported, by the installed package and its top-level module."""
-
-T = TypeVar("T")
 
 
 class UnsafeFile(ConfigError):
@@ -328,7 +326,7 @@ def _check_directory(path: str) -> None:
         raise ConfigError(problem)
 
 
-def run_plugin_code(call: Callable[[], T], what: str, found: Found) -> T:
+def run_plugin_code[T](call: Callable[[], T], what: str, found: Found) -> T:
     """Return the result of `call`, which runs a plugin's code.
 
     If it raises, raise ConfigError with the words `what`, the plugin's own line and the exception.

@@ -3,13 +3,11 @@
 from collections import deque
 from collections.abc import Callable, ValuesView
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from serfd.base.bounded import BoundedMap
 from serfd.protocol.context import Context
 from serfd.protocol.wire.swim_messages import Ack
-
-T = TypeVar("T")
 
 ROUND_TRIP_MAX = 2 * 120.0
 """Seconds after which neither a ping nor an ack that was sent at once can still be under way: twice
@@ -30,7 +28,7 @@ class AwaitedAcks:
         self._expiring: deque[tuple[float, int, OpenPings[Any]]] = deque(maxlen=EXPIRING_MAX)
         """The pings with a lifetime in the order of sending, each with the time when it ends."""
 
-    def open_pings(self, what: str, limit: int, acked: Callable[[T, Ack], None]) -> OpenPings[T]:
+    def open_pings[T](self, what: str, limit: int, acked: Callable[[T, Ack], None]) -> OpenPings[T]:
         """Return the place for the pings of one purpose; its size is reported as `what`.
 
         `acked` gets a ping's subject with each ack. Beyond `limit`, the oldest ping is closed.
@@ -64,7 +62,7 @@ class AwaitedAcks:
 
 
 @dataclass(eq=False, repr=False, slots=True)
-class OpenPings(Generic[T]):
+class OpenPings[T]:
     """The pings of one purpose whose acks count, each with its subject: what it was sent for.
 
     An ack does not close a ping, because a ping that is repeated may be answered several times.

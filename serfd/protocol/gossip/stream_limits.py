@@ -7,7 +7,7 @@ host: with the total alone, one host could keep all others out.
 
 from collections import Counter, OrderedDict
 from collections.abc import Iterable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from serfd.base.limits import HostShares, network_of
 from serfd.protocol.effects import Address, StreamId
@@ -93,9 +93,6 @@ class OpenStream(Protocol):
     """Bytes that it holds."""
 
 
-AnyStream = TypeVar("AnyStream", bound=OpenStream)
-
-
 class HeldBytes:
     """Bytes that have arrived on streams and are still in memory."""
 
@@ -113,7 +110,9 @@ class HeldBytes:
         if not self._by_host[host]:
             del self._by_host[host]
 
-    def giving_way(self, stream: AnyStream, streams: Iterable[AnyStream]) -> AnyStream:
+    def giving_way[AnyStream: OpenStream](
+        self, stream: AnyStream, streams: Iterable[AnyStream]
+    ) -> AnyStream:
         """Return the stream to close because `stream`, one of `streams`, exceeds a limit."""
         host = stream.peer.host
         if self._by_host[host] > HELD_SHARE:

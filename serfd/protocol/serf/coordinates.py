@@ -206,11 +206,11 @@ class CoordinateClient:
         vec, _, _, height = self.own
         separation = dist(vec, other.vec)
         if separation > ZERO_THRESHOLD:
-            step = [part / separation * force for part in map(sub, vec, other.vec)]
+            step = [part / separation * force for part in map(sub, vec, other.vec, strict=True)]
             height = max((height + other.height) * force / separation + height, HEIGHT_MIN)
         else:
             step = [part * force for part in self._random_direction()]
-        return tuple(map(add, vec, step)), height
+        return tuple(map(add, vec, step, strict=True)), height
 
     def _random_direction(self) -> list[float]:
         """Return a unit vector: the direction in which to leave a member at the same place."""

@@ -8,7 +8,6 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from operator import itemgetter
-from typing import TypeVar
 
 from serfd.base.errors import WireError
 from serfd.events import Status, UserEvent
@@ -31,8 +30,6 @@ from serfd.protocol.wire.push_pull_state import (
     decode_state_in_steps,
 )
 from serfd.protocol.wire.serf_messages import JoinIntent, LeaveIntent, encode
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False, repr=False)
@@ -237,7 +234,7 @@ class PushPullMerger:
             self._merge_or_drop(self.events.ignore if event.ltime < past else hear, event, source)
         self.events.exchanged(late=has_new_late_events)
 
-    def _merge_or_drop(self, step: Callable[[T], object], part: T, source: Address) -> None:
+    def _merge_or_drop[T](self, step: Callable[[T], object], part: T, source: Address) -> None:
         try:
             step(part)
         except WireError as error:

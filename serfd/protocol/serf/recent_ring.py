@@ -1,7 +1,6 @@
 """`RecentRing`: recognizes messages that arrive again (spec/serf 8)."""
 
 from collections.abc import Hashable, Iterator
-from typing import Generic, TypeVar
 
 RING_SIZE = 512
 """How far behind the clock a message's Lamport time may be (spec/serf 8, 11)."""
@@ -14,10 +13,8 @@ KEPT_SIZE_MAX = 8 << 20
 ITEM_SIZE = 64
 """Bytes that a message costs besides its own, in memory and in a state exchange."""
 
-ItemT = TypeVar("ItemT", bound=Hashable)
 
-
-class RecentRing(Generic[ItemT]):
+class RecentRing[ItemT: Hashable]:
     """Messages of the latest 512 Lamport times, one slot for each time (spec/serf 8).
 
     Long messages may exceed `KEPT_SIZE_MAX` earlier; then the oldest times are forgotten.

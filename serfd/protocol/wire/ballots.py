@@ -8,7 +8,7 @@ A bundle is a ballot that carries further ones, and is answered by a list of vot
 import math
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 from msgspec import Meta, MsgspecError, Struct, msgpack, structs
 
@@ -29,7 +29,6 @@ _VERSION = b"\xc1\x01"
 _VOTE_LIST_PREFIX = b"\xc1\x02"
 """Begins the answer to a bundle."""
 _Number = Annotated[int, Meta(ge=0, le=ANY_MARK)]
-T = TypeVar("T")
 
 Ended = tuple[bytes, _Number, _Number]
 """The member, session and number of a ballot that made no request, or whose request has expired."""
@@ -288,7 +287,7 @@ def _name(encoded: bytes) -> str:
     return encoded.decode("utf-8", "surrogateescape")
 
 
-def _decode(content: bytes, decoder: msgpack.Decoder[T], version: bytes = _VERSION) -> T:
+def _decode[T](content: bytes, decoder: msgpack.Decoder[T], version: bytes = _VERSION) -> T:
     if not content.startswith(version):
         raise WireError("a ballot or vote of an unknown version")
     try:

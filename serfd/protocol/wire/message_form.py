@@ -8,11 +8,9 @@ from collections.abc import Callable
 from enum import Enum, auto
 from functools import lru_cache
 from operator import itemgetter
-from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from serfd.protocol.wire.gomsgpack import Fields, pack_pairs, unpack_head
-
-MessageT = TypeVar("MessageT", bound=tuple[Any, ...])
 
 Reader: TypeAlias = Callable[[Fields, str, bytes], object]
 """Takes the fields, the message's name for errors, and a key. Raises WireError."""
@@ -42,7 +40,7 @@ class Field(NamedTuple):
     if_empty: IfEmpty = IfEmpty.WRITTEN
 
 
-class Form(Generic[MessageT]):
+class Form[MessageT: tuple[Any, ...]]:
     """Encodes and decodes the messages of one named tuple type."""
 
     __slots__ = ("decode", "encode", "keys", "kind", "number")
@@ -73,7 +71,9 @@ class Form(Generic[MessageT]):
 # A busy node encodes and decodes thousands of messages a second. Closures are faster than methods.
 
 
-def _encoder(type_byte: int | None, fields: tuple[Field, ...]) -> Callable[[MessageT], bytes]:
+def _encoder[MessageT: tuple[Any, ...]](
+    type_byte: int | None, fields: tuple[Field, ...]
+) -> Callable[[MessageT], bytes]:
     head = b"" if type_byte is None else bytes((type_byte,))
     by_key = sorted(range(len(fields)), key=lambda at: fields[at].key)
     keys = tuple(fields[at].key.encode() for at in by_key)
@@ -98,13 +98,15 @@ def _encoder(type_byte: int | None, fields: tuple[Field, ...]) -> Callable[[Mess
     return encode
 
 
-def cached(decode: Callable[[bytes], MessageT]) -> Callable[[bytes], MessageT]:
+def cached[MessageT: tuple[Any, ...]](
+    decode: Callable[[bytes], MessageT],
+) -> Callable[[bytes], MessageT]:
     """Wrap a function of a message's bytes, so that it runs once for a message that repeats."""
     recent = lru_cache(maxsize=CACHED_MAX)(decode)
     return lambda body: recent(body) if len(body) <= CACHED_SIZE_MAX else decode(body)
 
 
-def _decoder(
+def _decoder[MessageT: tuple[Any, ...]](
     message_name: str, kind: type[MessageT], fields: tuple[Field, ...]
 ) -> Callable[[bytes], MessageT]:
     readers = [(at, field.read, field.key.encode()) for at, field in enumerate(fields)]

@@ -7,7 +7,7 @@ ignores the fields that it does not know.
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Annotated, TypeAlias, TypeVar
+from typing import Annotated, TypeAlias
 
 from msgspec import DecodeError, Meta, Raw, Struct, msgpack
 
@@ -17,7 +17,6 @@ from serfd.protocol.wire.service_rows import INSTANCES_MAX
 SIZE_MAX = 256 * 1024
 """Bytes of the missing members in one state exchange, and as many of the members that have left."""
 
-_Row = TypeVar("_Row")
 _Ltime: TypeAlias = Annotated[int, Meta(ge=1, le=2**63 - 1)]
 _Age: TypeAlias = Annotated[float, Meta(ge=0, le=2**32)]
 _Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
@@ -102,7 +101,7 @@ def _first_rows(rows: Iterable[Struct]) -> list[Raw]:
     return encoded
 
 
-def _valid_rows(decoder: msgpack.Decoder[_Row], rows: list[Raw]) -> list[_Row]:
+def _valid_rows[RowT](decoder: msgpack.Decoder[RowT], rows: list[Raw]) -> list[RowT]:
     valid = []
     # No valid row is shorter than 16 bytes, so a longer list can only waste this node's time.
     for row in rows[: SIZE_MAX // 16]:

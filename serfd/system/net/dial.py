@@ -6,7 +6,7 @@ in memory.
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, DeferredQueue
@@ -21,7 +21,6 @@ from serfd.system.net.socket_stream import SocketStream
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-T = TypeVar("T")
 
 ATTEMPT_DELAY = 0.25
 """Seconds after which the next address is tried as well: RFC 8305, 5."""
@@ -89,7 +88,7 @@ class TlsStream:
         except ConnectionResetError:  # many servers close without ending TLS
             return b""
 
-    async def _complete(self, step: Callable[[], T]) -> T:
+    async def _complete[T](self, step: Callable[[], T]) -> T:
         """Repeat a TLS operation, and exchange bytes with the server, until it succeeds."""
         while True:
             try:

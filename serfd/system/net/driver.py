@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from enum import Enum, auto
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar
+from typing import Any, Concatenate, Protocol, TypeAlias
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IUDPTransport
@@ -45,8 +45,6 @@ from serfd.system.storage.queued_output import BATCH
 from serfd.system.storage.snapshot_file import SnapshotFile
 from serfd.system.timer import Timer
 
-P = ParamSpec("P")
-T = TypeVar("T")
 KeyringSaver: TypeAlias = Callable[[tuple[bytes, ...]], Deferred[str | None]]
 
 CLOSE_GRACE = 10.0
@@ -184,7 +182,7 @@ class Driver:
             deferred.errback(NodeStopped(reason))
         return closed
 
-    def run(
+    def run[**P, T](
         self,
         ask: Callable[Concatenate[float, P], Command[T]],
         *args: P.args,
@@ -214,7 +212,7 @@ class Driver:
         self._carry_out()
         return deferred
 
-    def tell(self, method: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
+    def tell[**P](self, method: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
         """Call a method of the protocol as an input and carry out its effects, unless stopped.
 
         There is no result to wait for, so the method must be one that cannot fail.
@@ -223,7 +221,7 @@ class Driver:
             self._input(self._node.call, partial(method, *args, **kwargs))
             self._carry_out()
 
-    def ask(
+    def ask[**P, T](
         self,
         ask: Callable[Concatenate[float, P], Command[T]],
         answered: Callable[[Any], None],
@@ -291,7 +289,7 @@ class Driver:
                 self._input(method_of_node, *args)
             self._carry_out()
 
-    def _input(
+    def _input[**P, T](
         self, method_of_node: Callable[Concatenate[float, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T | None:
         """Pass an input to the protocol. Returns None if a bug raised and the input was dropped."""

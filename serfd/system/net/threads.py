@@ -11,16 +11,13 @@ from contextvars import ContextVar
 from functools import partial
 from queue import SimpleQueue
 from threading import Lock, Thread
-from typing import Any, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol
 from weakref import finalize
 
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from serfd.system.storage.writer import HANDED_OVER
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 POOL_SIZE = 32
 """The most threads in one pool. They are started when needed; further calls wait."""
@@ -42,7 +39,7 @@ def pool_of(plugin: str) -> str:
 class Threads(Protocol):
     """`ThreadPools`, or its substitute in a simulated cluster."""
 
-    def run(
+    def run[**P, T](
         self, pool: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> Deferred[T]:
         """Run a function in a thread of the named pool; fires with its result."""
@@ -56,7 +53,7 @@ class ThreadPools:
         self._executors = Executors()
         self._first_thread = _FirstThread()
 
-    def run(
+    def run[**P, T](
         self, pool: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> Deferred[T]:
         """Run a function in a thread of the named pool; fires with its result."""
@@ -111,11 +108,11 @@ class Executors(ThreadPoolExecutor):
             self._by_name[pool] = ThreadPoolExecutor(POOL_SIZE, thread_name_prefix=pool)
         return self._by_name[pool]
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         return self.named(CURRENT_POOL.get()).submit(fn, *args, **kwargs)
 
 
-def for_a_thread(
+def for_a_thread[T](
     reactor: Any, function: Callable[[], T], *, may_hand_over: bool = False
 ) -> tuple[Deferred[T], Callable[[], None]]:
     """Return a Deferred for the result of `function`, and the callable that a thread must run.

@@ -6,14 +6,11 @@ the file, who reports a problem.
 """
 
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred, fail
 
 from serfd.system.timer import call_later
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 WRITE_TIME_MAX = 5.0
 """Seconds after which a read or a write counts as hanging: it is a problem, and nobody waits for
@@ -41,7 +38,7 @@ class DiskDeadline:
         """Whether some work has been going on for more than 5 s."""
         return bool(self._overdue_work)
 
-    def run(
+    def run[**P, T](
         self, begin: Callable[P, Deferred[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> Deferred[T]:
         """Begin work and return its result, as in `run(agent.in_thread, path.read_bytes)`.
@@ -51,7 +48,7 @@ class DiskDeadline:
         """
         return self.wait(lambda: self.watch(begin(*args, **kwargs)))
 
-    def watch(self, work: Deferred[T]) -> Deferred[T]:
+    def watch[T](self, work: Deferred[T]) -> Deferred[T]:
         """Count the disk as hanging if `work` takes more than 5 s, and return `work` itself.
 
         This is for a caller that must know the real outcome, however late it comes.
@@ -71,7 +68,7 @@ class DiskDeadline:
         cancel_timer = call_later(self._clock, WRITE_TIME_MAX, self._expire, key)
         return work.addBoth(ended)
 
-    def wait(self, begin: Callable[[], Deferred[T]]) -> Deferred[T]:
+    def wait[T](self, begin: Callable[[], Deferred[T]]) -> Deferred[T]:
         """Return the result of `begin()`, which may have to wait for work that is being watched.
 
         Fails with TimeoutError as soon as the disk hangs, and without calling `begin` if it hangs

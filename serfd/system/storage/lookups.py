@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -11,8 +11,6 @@ from serfd.base.problems import NodeProblem, ProblemSet, Report
 from serfd.system.storage.disk_deadline import DiskDeadline
 from serfd.system.storage.writer import InThread, eagerly
 from serfd.system.waiters import Waiters, shielded
-
-T = TypeVar("T")
 
 PATHS_MAX = 1024
 """Paths with a deadline of their own. One more displaces the path that was used longest ago."""
@@ -30,7 +28,7 @@ class Lookups:
         self._held_back: dict[str, Waiters[None]] = {}
         """For each path that hangs, the further lookups that wait for it without a thread."""
 
-    def run(self, path: str, look: Callable[[], T]) -> Deferred[T]:
+    def run[T](self, path: str, look: Callable[[], T]) -> Deferred[T]:
         """Call `look` in a thread, and return its result; at once if the disk answers quickly.
 
         This waits for as long as the disk takes. A caller with a time limit cancels the result.

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
@@ -22,8 +22,6 @@ from serfd.system.storage.full_disk import failure_of, unwritten
 from serfd.system.storage.open_files import LOOK_INTERVAL
 from serfd.system.storage.writer import Writer
 from serfd.system.timer import Timer
-
-T = TypeVar("T")
 
 VERSION = 1
 RETRY = 5.0
@@ -78,7 +76,7 @@ class StateFile:
         """Holds a problem while the file is unwritable, set aside as unreadable, or partly
         unknown."""
 
-    def read(self, kind: type[T], *, sets_aside: bool = True) -> T | None:
+    def read[T](self, kind: type[T], *, sets_aside: bool = True) -> T | None:
         """Return the stored value as a type that msgspec can convert to; None without a file.
 
         A key that the type lacks is ignored, and an entry of a list or map that does not fit the
@@ -90,7 +88,7 @@ class StateFile:
         reading = self._load if sets_aside else self._parsed
         return reading(lambda value, unknown: unknown.read(value, kind))
 
-    def load(self, parse: Callable[[Any], T]) -> T | None:
+    def load[T](self, parse: Callable[[Any], T]) -> T | None:
         """Return what `parse` makes of the stored value; None without a file.
 
         A file that cannot be read, or for which `parse` raises ValueError, is renamed to
@@ -141,7 +139,7 @@ class StateFile:
         self._next_look.cancel()
         return self._writer.finish().addCallback(self._with_path)
 
-    def _load(self, parse: Callable[[Any, Unknowns], T]) -> T | None:
+    def _load[T](self, parse: Callable[[Any, Unknowns], T]) -> T | None:
         if self._path is None:
             return None
         found = None
@@ -155,7 +153,7 @@ class StateFile:
         self._report_set_aside(os.path.exists(aside))
         return found
 
-    def _parsed(self, parse: Callable[[Any, Unknowns], T]) -> T | None:
+    def _parsed[T](self, parse: Callable[[Any, Unknowns], T]) -> T | None:
         """Return the stored value, or None without a file. Raises OSError and ValueError."""
         if self._path is None:
             return None
@@ -225,7 +223,7 @@ class StateFile:
         self._update_problem()
 
 
-def load_with_unknowns(file: StateFile, parse: Callable[[Any, Unknowns], T]) -> T | None:
+def load_with_unknowns[T](file: StateFile, parse: Callable[[Any, Unknowns], T]) -> T | None:
     """Read a state file like `StateFile.load`, but also give `parse` the file's `Unknowns`.
 
     That object keeps the parts of the file that this release cannot read, to write them back.

@@ -1,6 +1,5 @@
 """asyncio in hooks, on virtual time."""
 
-import sys
 import textwrap
 
 import pytest
@@ -153,9 +152,8 @@ MAKERS = [
     "loop.create_task(work(), context=contextvars.Context())",
     "await agent.in_thread(lambda: asyncio.run_coroutine_threadsafe(work(), loop))",
     "agent.reactor.callLater(1, lambda: loop.create_task(work()))",
+    "asyncio.Task(work(), loop=loop, eager_start=True)",
 ]
-if sys.version_info >= (3, 12):
-    MAKERS.append("asyncio.Task(work(), loop=loop, eager_start=True)")
 
 
 @pytest.mark.parametrize("both_modes", [True], indirect=True)

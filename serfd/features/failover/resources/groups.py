@@ -13,7 +13,7 @@ Say the plugin `owner` has the resource "db", and the address 10.0.0.9/24 of `vi
 """
 
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from msgspec import Struct
 
@@ -29,14 +29,11 @@ class _Named(Protocol):
     """The name of the resource that this one follows; empty for a leader."""
 
 
-R = TypeVar("R", bound=_Named)
-
-
 class NoLeaderError(Exception):
     """What a resource follows cannot be found; the message says why."""
 
 
-class Groups(Struct, Generic[R], eq=False):
+class Groups[R: _Named](Struct, eq=False):
     """Finds resources by name, and lets them take their steps one at a time."""
 
     resources: list[R] = []

@@ -1,7 +1,7 @@
 """`OwnedThings`: all resources of one plugin, which it releases and reloads together."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from twisted.internet.defer import CancelledError
 
@@ -23,12 +23,8 @@ class OwnedThing(Protocol):
         """Wait until the resource is neither being taken nor being released."""
 
 
-T = TypeVar("T", bound=OwnedThing)
-S = TypeVar("S", bound=OwnedSettings)
-
-
 @checks_arguments
-class OwnedThings(dict[str, T], Generic[S, T]):
+class OwnedThings[S: OwnedSettings, T: OwnedThing](dict[str, T]):
     """All resources of a plugin, by name."""
 
     @checked

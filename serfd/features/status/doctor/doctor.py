@@ -11,7 +11,7 @@ import math
 import shlex
 from collections.abc import Callable, Coroutine, Iterable
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct, structs
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
@@ -34,8 +34,6 @@ from serfd.protocol.effects import Address
 from serfd.system.net import interfaces
 from serfd.system.net.sockets import ANYWHERE
 from serfd.system.waiters import gathered
-
-T = TypeVar("T")
 
 SAMPLE = 4
 """The most members that one examination of this node's network tests the connection with."""
@@ -394,7 +392,7 @@ class Doctor(Struct, eq=False):
         return found
 
 
-async def _all(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+async def _all[T](work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     return await gathered(map(Deferred.fromCoroutine, work))
 
 
