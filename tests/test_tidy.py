@@ -219,7 +219,8 @@ def test_the_map_names_only_files_classes_and_methods_that_exist() -> None:
         elif parts := re.fullmatch(r"([A-Z]\w*[a-z]\w*)(?:\.(\w+))?", name):
             kind, method = parts.groups()
             assert kind in homes, f"{name}: there is no such class"
-            assert not method or any(f" def {method}(" in home for home in homes[kind]), name
+            definition = re.compile(rf" def {method}[(\[]")
+            assert not method or any(map(definition.search, homes[kind])), name
             found += 1
         elif re.fullmatch(r"[a-z]+_[a-z_]+", name):
             assert name in words, f"{name}: not in the code"
