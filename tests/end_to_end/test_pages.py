@@ -77,7 +77,7 @@ def test_the_tutorial(reader: Reader) -> None:
         here={"/tmp/tutorial": str(reader.folder)},
         skipped={
             "apt-get install": "changes this machine",
-            "python3 -m venv": "`make wheel` tests the installation",
+            "python3.15 -m venv": "`make wheel` tests the installation",
             "kill $(jobs -p)": "the fixture cleans up",
         },
     )

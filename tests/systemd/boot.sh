@@ -1,17 +1,17 @@
-# Boot machines: boot.sh DIRECTORY SOURCE INSTALL GROUP ROOT NAMES [OPTION...]
+# Boot machines: boot.sh DIRECTORY SOURCE PYTHON INSTALL GROUP ROOT NAMES [OPTION...]
 #
 # Each is a container with systemd as process 1. It sees the files below ROOT, and keeps its changes to
 # them in memory. Before they start, the shell script INSTALL runs once for all, in the directory SOURCE
 # and with this machine's network. Their own network connects only them: the first of NAMES has the
 # address 10.9.0.1, the second 10.9.0.2, and so on. Each has a control group GROUP-MACHINE.
-# Each boot has its own boot ID.
+# Each boot has its own boot ID. The Python whose prefix is PYTHON is their /usr/local/bin/python3.15.
 # A machine that ends while the file DIRECTORY-MACHINE.off exists has lost its power. This script
 # then writes a line to the file, and boots the machine again when the file is removed.
 # The options are for systemd-nspawn.
 #
 # machines.py runs this script in its own mount and process namespaces, so that nothing else is left behind.
 set -e
-directory=$1 source=$2 install=$3 group=$4 root=$5 names=($6) options=("${@:7}")
+directory=$1 source=$2 python=$3 install=$4 group=$5 root=$6 names=($7) options=("${@:8}")
 
 overlay() {  # overlay ROOT LAYERS: mount at ROOT what the layers contain; changes go to ROOT.changes
     mkdir "$1" "$1.changes" "$1.work"
@@ -88,6 +88,10 @@ After=boot-id.service
 BindReadOnlyPaths=/run/boot_id:/proc/sys/kernel/random/boot_id
 END
 fi
+# A copy, because the original may be in a home directory, which serfd's unit hides.
+mkdir -p installed/opt/python3.15
+cp --archive "$python"/{bin,lib} installed/opt/python3.15
+ln -sf /opt/python3.15/bin/python3.15 installed/usr/local/bin
 # pip may need these variables to find packages.
 settings=$(env | sed -n 's/^\(PIP_[A-Z_]*\|[a-z]*_proxy\)=.*/--setenv=\1/p')
 container installed --bind-ro="$source" --bind-ro=/etc/hosts --chdir="$source" $settings \

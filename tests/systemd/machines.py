@@ -4,6 +4,7 @@ import errno
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,6 +14,8 @@ from tests.end_to_end.processes import LIMIT, until
 
 BOOT = Path(__file__).with_name("boot.sh")
 SOURCE = Path(__file__).parents[2]
+PYTHON = Path(sys.base_prefix).resolve()
+"""The prefix of the Python that the machines get, since Debian's own is too old for serfd."""
 PROGRAMS = ("ip", "pkaction", "serf", "systemd-nspawn")
 """What tests on these machines need."""
 OWN_NAMESPACES = (
@@ -21,7 +24,7 @@ OWN_NAMESPACES = (
     "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
 )  # fmt: skip
 SHELL = (
-    "env", "-i", "LANG=C.UTF-8", "HOME=/root", "PATH=/usr/sbin:/usr/bin:/sbin:/bin",
+    "env", "-i", "LANG=C.UTF-8", "HOME=/root", "PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin",
 )  # fmt: skip
 GROUP = f"serfd-test-{os.getpid()}"
 """How the names of the machines' control groups start."""
@@ -207,8 +210,8 @@ def booted(
     view.mkdir()
     with console.open("wb") as output:
         boot = subprocess.Popen(
-            [*OWN_NAMESPACES, "env", *variables,
-             "bash", BOOT, view, SOURCE, install, groups, root, " ".join(names), *options],
+            [*OWN_NAMESPACES, "env", *variables, "bash", BOOT,
+             view, SOURCE, PYTHON, install, groups, root, " ".join(names), *options],
             stdin=subprocess.DEVNULL, stdout=output, stderr=output,
         )  # fmt: skip
     machines = [Machine(name, f"10.9.0.{n}", groups, view) for n, name in enumerate(names, 1)]

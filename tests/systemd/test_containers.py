@@ -43,10 +43,10 @@ systemctl reset-failed
 PACK_SERFD = r"""
 mkdir -p /srv/image/etc/serfd /srv/image/var/lib/serfd
 chown 7946:7946 /srv/image/var/lib/serfd
-libraries=$(find /usr/lib/python3*/lib-dynload /opt/serfd -name '*.so' |
-    xargs ldd /usr/bin/python3 | grep -o '[[:space:]]/lib[^ :]*\.so[^ :]*' | sort -u)
-cp --dereference --parents /usr/bin/python3 $libraries /srv/image
-cp --archive --parents /usr/lib/python3.* /opt/serfd /srv/image
+libraries=$(find /opt/python3.15/lib/python3.15/lib-dynload /opt/serfd -name '*.so' |
+    xargs ldd /opt/python3.15/bin/python3.15 | grep -o '[[:space:]]/lib[^ :]*\.so[^ :]*' | sort -u)
+cp --dereference --parents $libraries /srv/image
+cp --archive --parents /usr/local/bin/python3.15 /opt/python3.15 /opt/serfd /srv/image
 """
 """The files of serfd's image. The real one starts from an image that only a registry has."""
 REQUESTS = (

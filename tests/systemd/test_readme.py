@@ -1,6 +1,6 @@
 """The README from its first command to its last, and how to remove or replace what it installs.
 
-The machine is a minimal Debian with systemd, and has only the packages that the README names.
+The machine is a minimal Debian with systemd, and has only Python and the README's packages.
 """
 
 import os
@@ -37,8 +37,7 @@ def download_wheels() -> None:
     project = tomllib.loads((SOURCE / "pyproject.toml").read_text())["project"]
     needed = [*project["dependencies"], *project["optional-dependencies"]["patterns"]]
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", WHEELS]
-    for_debian = ["--python-version=3.11", "--only-binary=:all:"]
-    subprocess.run([*pip, *for_debian, *needed, "hatchling", "editables"], check=True)
+    subprocess.run([*pip, "--only-binary=:all:", *needed, "hatchling", "editables"], check=True)
 
 
 def installing(words: str) -> str:
