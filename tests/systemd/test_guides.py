@@ -63,9 +63,9 @@ def test_balancing_with_nginx(hosts: Hosts) -> None:
 
 def test_upgrading_with_pip_and_going_back(hosts: Hosts) -> None:
     host = hosts["host3"]
+    in_place = documented("upgrading.md", "sh", "/opt/serfd/bin/pip")
     for source, version in (("next", "999.0"), ("this", __version__)):
-        upgrade = f"{OFFLINE}cd /srv/{source}\n" + documented("upgrading.md", "sh", "pip")
-        host.run(upgrade, limit=BOOT_LIMIT)
+        host.run(f"{OFFLINE}cd /srv/{source}\n{in_place}", limit=BOOT_LIMIT)
         assert f"serfd {version} running!" in host.log()
         host.until("serfctl status -all | grep '3 of 3 members answered'")
         host.run(documented("upgrading.md", "sh", "status"))

@@ -1,11 +1,18 @@
-"""The plugins of the last release's manual run unchanged under the unit."""
+"""What users of the last release have, under the unit: its manual's plugins, and its Python."""
+
+import re
+import subprocess
 
 import pytest
 
+from serfd import __version__
+from tests.ctl.wheels import greeting
 from tests.releases import printed_plugins as printed
+from tests.releases.sources import LAST, LAST_COMMIT
 from tests.systemd.conftest import installation
-from tests.systemd.machines import PROGRAMS, booted
-from tests.systemd.units import add_units
+from tests.systemd.guides import OFFLINE
+from tests.systemd.machines import BOOT_LIMIT, PROGRAMS, SOURCE, Machine, booted
+from tests.systemd.units import add_units, documented, quoted
 
 pytestmark = pytest.mark.interop(*PROGRAMS)
 
@@ -15,6 +22,30 @@ UNITS = {
     "scheduler.service": "[Service]\nExecStart=sleep infinity\n",
     "backup.timer": "[Timer]\nOnActiveSec=1d\nUnit=scheduler.service\n",
 }
+FILES = SOURCE / "build/last-release"
+ON_DEBIANS_PYTHON = f"""
+apt-get update -qq
+DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends python3-venv
+cp -r {FILES}/wheels /srv
+mkdir /srv/last /srv/this
+cp -r pyproject.toml README.md LICENSE conf packaging plugins serfd /srv/this
+tar -xf {FILES}/source.tar -C /srv/last
+python3.15 -m venv /srv/collector
+/srv/collector/bin/pip download --quiet --dest /srv/wheels /srv/this hatchling
+cd /srv/last
+"""
+"""Comes before the installation. The wheels are for the upgrade, which cannot reach PyPI."""
+PLUGIN = "--find-links /srv/wheels serfd-greeting"
+IN_USE = f"""
+bootstrap = true
+state_dir = "{FOLDER}"
+
+[plugins.greeting]
+
+[plugins.owner.things.database]
+gained = "echo started >> {FOLDER}/database.log"
+lost = "echo stopped >> {FOLDER}/database.log"
+"""
 
 
 def test_the_printed_plugins_work_and_survive_a_reload(can_boot, tmp_path):
@@ -45,3 +76,49 @@ def test_the_printed_plugins_work_and_survive_a_reload(can_boot, tmp_path):
         one.run(f"cd {FOLDER}\n{printed.AFTER_A_FAILURE}")
         one.run(f"systemctl stop serfd; ls {FOLDER}/*/stopped-at")
         printed.check_log(one.run("journalctl --sync; journalctl --output cat --unit serfd"))
+
+
+def replace_the_daemon(machine: Machine, commands: str, version: str) -> None:
+    """Run commands that restart serfd. The old one must stop cleanly, and the new one take over."""
+    old_run = machine.run("systemctl show -P InvocationID serfd").strip()
+    machine.run(f": > {FOLDER}/database.log")
+    machine.run(commands, limit=BOOT_LIMIT)
+    assert f"serfd {version} running!" in machine.log()
+    assert version in machine.run("serfd --version")
+    wait_until_it_works(machine)
+    assert machine.run(f"head -1 {FOLDER}/database.log") == "stopped\n"
+    old_log = machine.run(f"journalctl _SYSTEMD_INVOCATION_ID={old_run} + INVOCATION_ID={old_run}")
+    assert "Deactivated successfully" in old_log
+    assert not re.search("Traceback|ImportError|ModuleNotFoundError", old_log), old_log
+
+
+def wait_until_it_works(machine: Machine) -> None:
+    machine.until("serfctl query -timeout 2s greeting | grep ': 1 hello$'")
+    machine.until(f"tail -1 {FOLDER}/database.log | grep -x started")
+    machine.run("serfctl status -all")
+
+
+def test_an_installation_on_debians_python_is_upgraded_and_can_go_back(can_boot, tmp_path):
+    greeting(FILES / "wheels", "1", "hello")
+    archive = ["git", "archive", "--output", FILES / "source.tar", LAST_COMMIT]
+    subprocess.run(archive, cwd=SOURCE, check=True)
+    files, start = installation()
+    files = files.replace("python3.15", "/usr/bin/python3")
+    add_plugin = f"/opt/serfd/bin/pip install --no-index {PLUGIN}"
+    with booted(tmp_path, ON_DEBIANS_PYTHON + files + add_plugin, count=1) as [one]:
+        one.configure(IN_USE)
+        one.run(start)
+        assert f"serfd {LAST} running!" in one.log()
+        wait_until_it_works(one)
+        assert "greeting" in one.run(quoted("upgrading.md", "/opt/serfd/bin/pip list"))
+
+        # A reader who forgets the plugin keeps the old daemon and its files.
+        upgrade = f"{OFFLINE}cd /srv/this\n{documented('upgrading.md', 'sh', '-m venv')}"
+        assert "plugins.greeting" in one.fails(upgrade, limit=BOOT_LIMIT)
+        assert LAST in one.run("serfd --version")
+
+        with_plugin = upgrade.replace("pip install .", f"pip install . {PLUGIN}")
+        replace_the_daemon(one, with_plugin, __version__)
+        assert "python3.15" in one.run("/opt/serfd/bin/pip --version")
+        go_back = documented("upgrading.md", "sh", "/opt/serfd-old/bin")
+        replace_the_daemon(one, f"cd /srv/this\n{go_back}", LAST)
