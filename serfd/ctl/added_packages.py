@@ -229,5 +229,6 @@ def changing(root: Path, pip: Pip) -> Iterator[Change]:
 
 
 def _fits_this_python(wheel: str) -> bool:
-    abi = wheel.split("-")[-2]
-    return abi in ("none", "abi3", f"cp{sys.version_info.major}{sys.version_info.minor}")
+    abis = wheel.split("-")[-2].split(".")  # a wheel may have several, as in `abi3.abi3t`
+    own_abi = f"cp{sys.version_info.major}{sys.version_info.minor}"
+    return any(abi in ("none", "abi3", own_abi) for abi in abis)

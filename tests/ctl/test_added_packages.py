@@ -11,7 +11,7 @@ from serfd.ctl.added_packages import Generation, changing
 from serfd.ctl.commands import packages
 from serfd.ctl.invocation import CommandFailure
 from serfd.ctl.pip import Pip
-from tests.ctl.wheels import greeting, wheel
+from tests.ctl.wheels import PLATFORM, greeting, wheel
 
 pytestmark = pytest.mark.long
 
@@ -99,6 +99,14 @@ def test_a_rebuild_fetches_a_wheel_again_that_was_compiled_for_another_python(ad
     packages.change_packages("rebuild", [])
     assert [it.name for it in added.wheels.iterdir()] == ["fast-1-py3-none-any.whl"]
     assert added.requested()["fast"]["later"] == 1
+
+
+def test_a_rebuild_keeps_a_wheel_that_is_for_several_abis(added, tmp_path):
+    fast = wheel(tmp_path, "fast", "1", {"fast": ""}, tag=f"cp315-abi3.abi3t-{PLATFORM}")
+    install(fast)
+    fast.unlink()
+    packages.change_packages("rebuild", [])
+    assert added.versions() == {"fast": "1"}
 
 
 def test_another_installation_is_told_its_own_command():
