@@ -3,8 +3,6 @@
 
 # The releases that `make test-deb` upgrades.
 UPGRADED ?= $(RELEASE)
-# Where the Debian package gets its Python libraries: `own` or `debian`.
-LIBRARIES ?= own
 VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' serfd/__init__.py)
 
 # Files that are built from the same commit are equal.
@@ -14,7 +12,7 @@ deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/
 
 lock: .venv/run  ## update the versions in packaging/requirements.txt
 	$(BIN)/pip install --quiet uv
-	$(BIN)/uv pip compile --quiet --universal --generate-hashes --upgrade --python-version 3.11 \
+	$(BIN)/uv pip compile --quiet --universal --generate-hashes --upgrade --python-version 3.15 \
 		--extra cron --extra grpc --extra metrics --extra patterns --extra template --extra tls \
 		--custom-compile-command "make lock" --output-file packaging/requirements.txt pyproject.toml
 
@@ -39,28 +37,23 @@ wheel: .venv/run  ## build the wheels of serfd and serfd-client, and test each i
 	build/client/bin/pip install --quiet dist/serfd_client-*.whl
 	cd build && client/bin/python -W error -c 'import serfd_client.aio; serfd_client.connect'
 
-deb: man  ## build the Debian package in dist; LIBRARIES=debian uses those of Debian 13; needs debhelper
+deb: man  ## build the Debian package in dist; needs debhelper
 	rm -rf build/deb
 	$(BIN)/pip install --quiet uv
 	$(BIN)/uv build --quiet --out-dir build/deb
 	cd build/deb && tar --extract --one-top-level=serfd --strip-components=1 --file serfd-*.tar.gz
 	cp -r packaging/debian build/deb/serfd/debian
-	$(if $(filter debian,$(LIBRARIES)),cp packaging/debian-libraries/* build/deb/serfd/debian)
 	printf 'serfd (%s-1) unstable; urgency=medium\n\n  * See CHANGELOG.md.\n\n -- %s  %s\n' $(VERSION) \
 		"$$(sed -n 's/^Maintainer: //p' packaging/debian/control)" "$$(date -uRd @$$SOURCE_DATE_EPOCH)" \
 		> build/deb/serfd/debian/changelog
 	install -D --mode 644 --target-directory build/deb/serfd/build/man build/man/*.[1-8]
-	cd build/deb/serfd && PATH="$(abspath $(BIN)):$$PATH" LIBRARIES=$(LIBRARIES) \
-		dpkg-buildpackage --build=binary --no-sign
+	cd build/deb/serfd && PATH="$(abspath $(BIN)):$$PATH" dpkg-buildpackage --build=binary --no-sign
 	rm -f dist/*.deb
 	install -D --mode 644 --target-directory dist build/deb/*.deb
 
-release:  ## build all files of a release in dist: source, wheel, Debian packages, SBOM, checksums
+release:  ## build all files of a release in dist: source, wheel, Debian package, SBOM, checksums
 	rm -rf dist
-	$(MAKE) deb LIBRARIES=debian
-	mv dist/*.deb build
-	$(MAKE) deb LIBRARIES=own
-	mv build/serfd_$(VERSION)-1_all.deb dist
+	$(MAKE) deb
 	$(BIN)/uv build --quiet --out-dir build/deb client
 	cp build/deb/serfd*.tar.gz build/deb/serfd*.whl dist
 	sed 's/^dynamic = .*/version = "$(VERSION)"/' pyproject.toml > build/deb/pyproject.toml
@@ -70,9 +63,9 @@ release:  ## build all files of a release in dist: source, wheel, Debian package
 
 test-deb: deb .venv/dev  ## install, upgrade and purge the package in a booted SUITE=bookworm; needs root
 	lintian --display-info --fail-on error,warning dist/*.deb
-	scripts/test-deb $(or $(SUITE),$(if $(filter debian,$(LIBRARIES)),trixie,bookworm)) $(UPGRADED)
-	$(if $(filter own,$(LIBRARIES)),SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required \
-		$(BIN)/pytest tests/systemd/test_readme.py -k takes_over)
+	scripts/test-deb $(or $(SUITE),bookworm) $(UPGRADED)
+	SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required \
+		$(BIN)/pytest tests/systemd/test_readme.py -k takes_over
 
 test-site: deb .venv/dev  ## follow whole-site.md and second-week.md on booted machines, with the package and Docker; needs root
 	SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required $(BIN)/pytest $(REPORT) -o faulthandler_timeout=3600 \

@@ -1,8 +1,6 @@
 """Known faults of older libraries must not reach serfd.
 
-The versions that pyproject.toml allows do not have them. Those of Debian 13 do, and the patch in
-packaging/debian-libraries works around them; `make test-deb LIBRARIES=debian` runs these tests
-with the installed package.
+The versions that pyproject.toml allows do not have them.
 """
 
 import gc

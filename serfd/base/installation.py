@@ -14,27 +14,18 @@ BUILT_FOR = "built-for"
 """The file there that has the `environment` for which the packages were installed."""
 
 _DEBIAN_PREFIX = "/usr/lib/serfd"
-_DEBIAN_NAMES = {"pyopenssl": "openssl"}
-"""The packages that Debian names differently than PyPI, without Debian's prefix `python3-`."""
 
 
 def install_command(*packages: str) -> str:
     """Return the shell command that installs packages, given by their names on PyPI."""
     python = sys.executable or "python3"
-    venv = _venv_settings()
-    # The Debian package has two builds. One brings its own libraries ("false"), and the other uses
-    # those of Debian ("true"). Any other installation gets None.
-    uses_system = venv.get("include-system-site-packages") if is_debian_package() else None
-    if uses_system == "false":
+    if is_debian_package():
         command = ["serfctl", "plugin", "install"]
-    elif uses_system == "true":
-        packages = tuple(f"python3-{_DEBIAN_NAMES.get(name, name)}" for name in packages)
-        command = ["apt", "install"]
     elif os.path.exists(os.path.join(sys.prefix, "pipx_metadata.json")):
         command = ["pipx", "inject", os.path.basename(sys.prefix)]
     elif find_spec("pip") is not None:
         command = [python, "-m", "pip", "install"]
-    elif "uv" in venv:
+    elif _is_made_by_uv():
         command = ["uv", "pip", "install", "--python", python]
     else:
         command = ["pip", "--python", python, "install"]
@@ -70,10 +61,9 @@ def are_added_packages_outdated() -> bool:
         return False
 
 
-def _venv_settings() -> dict[str, str]:
+def _is_made_by_uv() -> bool:
     try:
         with open(os.path.join(sys.prefix, "pyvenv.cfg"), errors="replace") as file:
-            lines = [line.partition("=") for line in file]
+            return any(line.partition("=")[0].strip() == "uv" for line in file)
     except OSError:
-        return {}
-    return {key.strip(): value.strip() for key, _, value in lines}
+        return False

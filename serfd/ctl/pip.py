@@ -8,6 +8,7 @@ import json
 import re
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Sequence
 from importlib.metadata import distributions
 from pathlib import Path
@@ -16,7 +17,6 @@ from typing import Any
 
 from serfd.ctl.invocation import CommandFailure
 
-_DEBIAN_WHEELS = Path("/usr/share/python-wheels")
 _RUN_PIP = (
     "import json, runpy, sys; sys.path[:] = json.loads(sys.argv.pop(1)); "
     "runpy.run_module('pip', run_name='__main__')"
@@ -52,10 +52,7 @@ class Pip:
         self.own = {normalized(package.name): package.version for package in reversed(found)}
         """The versions of the packages that are there without being added, by their names."""
         if "pip" not in self.own:
-            wheel = max(_DEBIAN_WHEELS.glob("pip-*.whl"), default=None)
-            if wheel is None:
-                raise CommandFailure("This needs pip: apt install python3-pip-whl")
-            self._own_sys_path.insert(0, str(wheel))
+            self._own_sys_path.insert(0, str(_wheel_of_pip()))
 
     def fetch(self, sources: Sequence[str], into: Path, where: Sequence[str] = ()) -> None:
         """Copy, download or build the wheels of these packages, without their libraries.
@@ -116,6 +113,17 @@ class Pip:
             if "(constraint)" in said:
                 said += "\nThe constraints are the versions of serfd's own libraries."
             raise CommandFailure(f"pip failed:\n{said}")
+
+
+def _wheel_of_pip() -> Path:
+    """Return the wheel from which this Python's `ensurepip` installs pip. Raises CommandFailure."""
+    bundled = Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled")
+    # A distribution's Python has its wheels in a directory of the system.
+    folder = Path(sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled)
+    wheel = max(folder.glob("pip-*.whl"), default=None)
+    if wheel is None:
+        raise CommandFailure(f"This needs Python's ensurepip, but {folder} has no wheel of pip")
+    return wheel
 
 
 def _url(origin: dict[str, Any]) -> str:

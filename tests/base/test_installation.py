@@ -16,7 +16,6 @@ from serfd.ctl.invocation import CommandFailure
         ("pyvenv.cfg", "", False, "pip --python '/a b/python' install pyopenssl"),
         ("pyvenv.cfg", "uv = 0.9.0", False, "uv pip install --python '/a b/python' pyopenssl"),
         ("pipx_metadata.json", "{}", True, "pipx inject serfd pyopenssl"),
-        ("pyvenv.cfg", "include-system-site-packages = true", True, "apt install python3-openssl"),
     ],
 )
 def test_the_command(tmp_path, monkeypatch, file, text, has_pip, command):
@@ -25,9 +24,13 @@ def test_the_command(tmp_path, monkeypatch, file, text, has_pip, command):
     (prefix / file).write_text(text)
     monkeypatch.setattr(sys, "prefix", str(prefix))
     monkeypatch.setattr(sys, "executable", "/a b/python")
-    monkeypatch.setattr(installation, "_DEBIAN_PREFIX", str(prefix))
     monkeypatch.setattr(installation, "find_spec", lambda name: has_pip or None)
     assert installation.install_command("pyopenssl") == command
+
+
+def test_the_debian_package_has_a_command_of_its_own(monkeypatch):
+    monkeypatch.setattr(sys, "prefix", "/usr/lib/serfd")
+    assert installation.install_command("pyopenssl") == "serfctl plugin install pyopenssl"
 
 
 @pytest.mark.parametrize("package", ["serfd[template]", "serfd-client", "Serfd_Client>=0.9"])
