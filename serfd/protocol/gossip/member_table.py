@@ -53,9 +53,6 @@ def _shared_port(port: int) -> int:
     return port
 
 
-# Every new member needs these, and Python 3.11 is slow to look up the members of an enum.
-_ALIVE = State.ALIVE
-_SUSPECT = State.SUSPECT
 _STALE = Ignored("nothing new")
 _UNKNOWN = Ignored("the member is not known")
 
@@ -455,7 +452,7 @@ class MemberTable:
         self.version += 1
         if self.tombstones:
             self._unbury(rumour)
-        self._enter(peer, _ALIVE, now)
+        self._enter(peer, State.ALIVE, now)
         return peer
 
     def _revive(
@@ -493,7 +490,7 @@ class MemberTable:
         return Revived(peer, joined, before)
 
     def _enter(self, peer: Peer, state: State, now: float) -> None:
-        self.present += (state <= _SUSPECT) - (peer.state <= _SUSPECT)
+        self.present += (state <= State.SUSPECT) - (peer.state <= State.SUSPECT)
         peer.state = state
         self.version += 1
         peer.changed_at = now

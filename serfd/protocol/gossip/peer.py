@@ -38,11 +38,6 @@ class State(IntEnum):
     """The member has declared itself dead, so its silence is no failure."""
 
 
-# Every rumour needs these, and Python 3.11 is slow to look up the members of an enum.
-_ALIVE = State.ALIVE
-_SUSPECT = State.SUSPECT
-
-
 @dataclass(eq=False, repr=False, slots=True)
 class Peer:
     """One entry of the member table. Only the table changes its state."""
@@ -88,7 +83,7 @@ class Peer:
     @property
     def is_present(self) -> bool:
         """Whether it is believed to run: alive or suspect."""
-        return self.state <= _SUSPECT
+        return self.state <= State.SUSPECT
 
     def as_alive(self) -> Alive:
         """Return the rumour that it is alive, with its present incarnation, address and tags."""
@@ -98,7 +93,7 @@ class Peer:
         """Whether it is alive exactly as a rumour says, so that the rumour changes nothing."""
         return (
             self.incarnation == said.incarnation
-            and self.state is _ALIVE
+            and self.state is State.ALIVE
             and self.addr == said.addr
             and self.port == said.port
             and self.meta == said.meta

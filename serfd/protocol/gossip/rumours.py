@@ -56,8 +56,6 @@ EVICTIONS_BURST = 100.0
 CANNOT_CONFIRM = 2
 """Members that cannot confirm a suspicion: the suspect and its first accuser (spec/gossip 7.2)."""
 
-_ALIVE = State.ALIVE  # Python 3.11 is slow to look up the members of an enum.
-
 
 @dataclass(eq=False, repr=False)
 class Rumours:
@@ -141,7 +139,7 @@ class Rumours:
         rumours: dict[str, Alive] = {}
         peers: list[Peer] = []
         for name, addr, port, meta, incarnation, state, versions in states:
-            if state != _ALIVE or not port or self.allow_list.refusal(addr):
+            if state != State.ALIVE or not port or self.allow_list.refusal(addr):
                 break
             rumour = Alive(incarnation, name, addr, port, meta, versions)
             if (peer := table.admit(rumour, now, rng)) is None:

@@ -26,14 +26,6 @@ from serfd.protocol.serf.search import Search
 LOG_INTERVAL = 600.0
 """Seconds until the log repeats that a node is isolated."""
 
-# Trust is decided after every input, and Python 3.11 is slow to look up the members of an enum.
-_ALIVE = Stage.ALIVE
-_JOINING = Standing.JOINING
-_CUT_OFF = Standing.CUT_OFF
-_BEHIND = Standing.BEHIND
-_STILL_JOINING = Trust.JOINING
-_TRUSTED = Trust.TRUSTED
-
 
 @dataclass(eq=False, repr=False)
 class TrustRule:
@@ -71,7 +63,7 @@ class TrustRule:
         """The trust at this moment, which `take_change` may not have reported yet."""
         contact = self._contact
         standing = contact.standing
-        if self.leaving.stage is not _ALIVE:
+        if self.leaving.stage is not Stage.ALIVE:
             return Trust.LEFT
         # The first test only saves a call in the usual case.
         is_alone = self._table.present <= 1 and not self._table.anyone_else
@@ -81,13 +73,14 @@ class TrustRule:
             is_waiting = self.is_meant_to_join and not standing.has_met
             return Trust.JOINING if is_waiting else Trust.TRUSTED
         # An unsettled join only prolongs JOINING. A later dispute or vote does not bring it back.
-        if standing is _JOINING or (self._reported_trust is _STILL_JOINING and self._is_meeting()):
+        was_joining = self._reported_trust is Trust.JOINING
+        if standing is Standing.JOINING or (was_joining and self._is_meeting()):
             return Trust.JOINING
         if is_alone:
             return Trust.ISOLATED
         # Others are listed as alive, but those with a doubtful verdict may be alive too. Once
         # somebody answers, the list is being corrected.
-        if contact.doubtful or standing is _CUT_OFF:
+        if contact.doubtful or standing is Standing.CUT_OFF:
             return Trust.ISOLATED if contact.is_lost else Trust.RECOVERING
         return Trust.FETCHING if self._awaited_services else Trust.TRUSTED
 
@@ -98,7 +91,7 @@ class TrustRule:
         may_be_stale = has_previous and self._reported_trust is Trust.FETCHING
         if not (self._reported_trust or may_be_stale):
             self._awaited_services.add(name)
-        if self._contact.standing is _BEHIND:
+        if self._contact.standing is Standing.BEHIND:
             self._services_changed_while_away.add(name)
 
     def services_settled(self, name: str) -> None:
@@ -120,9 +113,9 @@ class TrustRule:
         before = self._reported_trust
         trust = self.trust
         present = self._table.present
-        self._most_present = present if trust is _TRUSTED else max(self._most_present, present)
+        self._most_present = present if trust is Trust.TRUSTED else max(self._most_present, present)
         was_catching_up = self.is_catching_up
-        is_behind = self._contact.standing is _BEHIND
+        is_behind = self._contact.standing is Standing.BEHIND
         # Catching up begins with the standing BEHIND, as after a suspension. It ends if this node
         # is alone, or when a state that it asked for has arrived, the changed services are fetched,
         # and no dispute is open about a member that is listed as alive here.
@@ -164,7 +157,7 @@ class TrustRule:
 
     def log_change(self) -> None:
         """The membership changed, or time passed: log whether this node is isolated."""
-        if self.leaving.stage is not _ALIVE or (
+        if self.leaving.stage is not Stage.ALIVE or (
             self._isolated_since is None and self._table.present > 1
         ):
             return

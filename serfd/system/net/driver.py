@@ -75,12 +75,6 @@ class _State(Enum):
     STOPPED = auto()
 
 
-# Every input needs these, and Python 3.11 is slow to look up the members of an enum.
-_IDLE = _State.IDLE
-_CARRYING_OUT = _State.CARRYING_OUT
-_STOPPED = _State.STOPPED
-
-
 @dataclass(eq=False, repr=False)
 class Driver:
     """Connects one `Node` to Twisted."""
@@ -138,7 +132,7 @@ class Driver:
         `udp` is the bound packet socket. If it `is_ipv6`, it takes IPv4 addresses in IPv6 form.
         """
         assert self._state is _State.NEW
-        self._state = _IDLE
+        self._state = _State.IDLE
         self.udp = udp
         self._publish = publish
         self._is_ipv6 = is_ipv6
@@ -160,8 +154,8 @@ class Driver:
 
         Fires when the snapshot is closed.
         """
-        can_send = self._state not in (_State.NEW, _STOPPED)
-        self._state = _STOPPED
+        can_send = self._state not in (_State.NEW, _State.STOPPED)
+        self._state = _State.STOPPED
         if can_send:
             self._input(self._node.stopping)
             for effect in self._node.take_effects():
@@ -201,7 +195,7 @@ class Driver:
             self._feed(self._node.forget, command)
 
         deferred: Deferred[T] = Deferred(forget)
-        if self._state is _STOPPED:
+        if self._state is _State.STOPPED:
             deferred.errback(NodeStopped(self._stopped_because))
             return deferred
         command = self._input(ask, *args, **kwargs)
@@ -217,7 +211,7 @@ class Driver:
 
         There is no result to wait for, so the method must be one that cannot fail.
         """
-        if self._state is not _STOPPED:
+        if self._state is not _State.STOPPED:
             self._input(self._node.call, partial(method, *args, **kwargs))
             self._carry_out()
 
@@ -244,7 +238,7 @@ class Driver:
         """A datagram has arrived."""
         # As `_feed` would. An idle daemon does little else than this, and passing on arguments of
         # any number and a function costs it several percent.
-        if self._state is _STOPPED:
+        if self._state is _State.STOPPED:
             return
         try:
             self._node.packet_received(self._read_clocks(), data, source)
@@ -257,7 +251,7 @@ class Driver:
     def stream_accepted(self, link: StreamProtocol, peer: Address) -> StreamId | None:
         """A peer has connected. Returns None if the stream was aborted."""
         stream: StreamId | None = None
-        if self._state is not _STOPPED:
+        if self._state is not _State.STOPPED:
             stream = self._input(self._node.stream_opened, peer)
         if stream is None:
             link.abort()
@@ -284,7 +278,7 @@ class Driver:
 
     def _feed(self, method_of_node: Callable[..., object], *args: Any) -> None:
         """Pass an input to the protocol and carry out its effects, unless the node has stopped."""
-        if self._state is not _STOPPED:
+        if self._state is not _State.STOPPED:
             with BATCH:  # writes the input's log lines in one piece, before any effect
                 self._input(method_of_node, *args)
             self._carry_out()
@@ -326,14 +320,14 @@ class Driver:
         while effects are being carried out, only add to them.
         """
         self._effects += self._node.take_effects()
-        if self._state is not _IDLE:
+        if self._state is not _State.IDLE:
             return
         if not self._effects:
             self._set_alarm()
             return
-        self._state = _CARRYING_OUT
+        self._state = _State.CARRYING_OUT
         try:
-            while self._effects and self._state is _CARRYING_OUT:
+            while self._effects and self._state is _State.CARRYING_OUT:
                 effect = self._effects.popleft()
                 try:
                     if type(effect) is SendPacket:  # by far the most frequent
@@ -349,8 +343,8 @@ class Driver:
                         raise
                     self._report_failed_effect(effect)
         finally:
-            if self._state is _CARRYING_OUT:
-                self._state = _IDLE
+            if self._state is _State.CARRYING_OUT:
+                self._state = _State.IDLE
                 self._set_alarm()
 
     def _report_failed_effect(self, effect: Effect) -> None:
@@ -447,7 +441,7 @@ class Driver:
 
     def _synced(self, failure: str) -> None:
         if self._state is _State.SYNCING:
-            self._state = _IDLE
+            self._state = _State.IDLE
             self._carry_out()
 
     def _connect(self, stream: StreamId, to: Address) -> None:
@@ -482,7 +476,7 @@ class Driver:
         watchdog_due = self._watchdog_due
         if due is None or (watchdog_due is not None and watchdog_due < due):
             due = watchdog_due
-        if due is not None and self._state is _IDLE:
+        if due is not None and self._state is _State.IDLE:
             self._alarm.set(due)
 
     def _time_passed(self, now: float) -> None:

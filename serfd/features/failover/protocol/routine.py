@@ -16,10 +16,6 @@ from serfd.features.failover.protocol.session import Session
 from serfd.features.failover.protocol.terms import RENEWALS, Phase
 from serfd.protocol.wire.ballots import Ballot, Role, Vote
 
-# Python 3.11 is slow to look up the members of an enum.
-_HOLDING = Phase.HOLDING
-_STANDBY = Phase.STANDBY
-
 _significant_fields = attrgetter(
     "rivals", "mark", "knows_holder", "mark_since", "role", "holder", "settings", "leftovers",
     "announced", "is_unfit", "has_lost_mark", "local.given_back_by", "local.chosen",
@@ -57,8 +53,9 @@ class Routine:
         state = self._state
         sent_at = self._known.sent_at
         at = sent_at + self._known.terms.term / RENEWALS
+        is_holding = state.phase is Phase.HOLDING
         # An earlier `state.due` means that the state wants to send or decide something before then.
-        is_calm = state.phase is _HOLDING and state.due >= at and state.grants.last.at >= sent_at
+        is_calm = is_holding and state.due >= at and state.grants.last.at >= sent_at
         return at if is_calm else math.inf
 
     @property
@@ -73,7 +70,7 @@ class Routine:
         if now >= self._full_step_due or now >= state.due or heard is None:
             return False
         is_own = vote.voter == known.name
-        is_holding = state.phase is _HOLDING
+        is_holding = state.phase is Phase.HOLDING
         # The own voter also sends news unasked, so `known.own` may be newer than `heard`.
         before = known.own if is_own and known.own is not None else heard.vote
         if vote.ballot.number != known.number or _significant_fields(vote) != _significant_fields(
@@ -105,7 +102,7 @@ class Routine:
         known = self._known
         if now >= self._full_step_due:
             return None
-        if state.phase is _HOLDING:
+        if state.phase is Phase.HOLDING:
             is_granted = self._only_awaits_renewal and now < state.expiry
             # A voter that has missed the last ballot may have fallen silent, even if a quorum is
             # left.
@@ -136,7 +133,8 @@ class Routine:
         # A candidate that asks for the resource is judged by the age of its last vote, so time
         # alone can change something.
         return all(
-            vote.role is not Role.ASKING and not (vote.rivals and self._state.phase is _HOLDING)
+            vote.role is not Role.ASKING
+            and not (vote.rivals and self._state.phase is Phase.HOLDING)
             for vote, _ in known.heard.values()
         )
 
@@ -155,7 +153,7 @@ class Routine:
         # Votes on a ballot are fresh for half a term, so none is awaited after that. A standby that
         # still repeats the end of its request is due within a term.
         return (
-            self._state.phase is _STANDBY
+            self._state.phase is Phase.STANDBY
             and known.sent_at + term / 2 <= known.now < self._state.due - term
         )
 
