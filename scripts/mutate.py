@@ -93,7 +93,6 @@ def _code(node: ast.AST) -> Iterator[ast.expr | ast.stmt]:
         ):
             continue
         for child in value if isinstance(value, list) else [value]:
-            # Python 3.11 does not know where the parts of an f-string are.
             if not isinstance(child, ast.AST) or isinstance(child, ast.JoinedStr):
                 continue
             if isinstance(child, ast.Expr) and isinstance(child.value, ast.Constant):

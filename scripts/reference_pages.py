@@ -3,8 +3,6 @@
 `generated_pages.py` writes two of these pages to `docs/`; `docs/site/conf.py` uses the rest.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path

@@ -30,7 +30,7 @@ _SIGNING = x509.KeyUsage(
     encipher_only=False,
     decipher_only=False,
 )
-"""The default settings of Python 3.13 and later reject an authority without this extension."""
+"""Python's default settings reject an authority without this extension."""
 
 
 class Authority:
@@ -96,7 +96,7 @@ class Authority:
 
 
 def unusual_authorities(folder: Path) -> list[Authority]:
-    """Return authorities that curl can trust, and the defaults of only some versions of Python."""
+    """Return authorities that curl trusts: one without a key usage, and an intermediate one."""
     return [Authority(folder, "plain", has_key_usage=False), Authority(folder).delegate("issuing")]
 
 

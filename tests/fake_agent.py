@@ -3,8 +3,6 @@
 `RecordedAgent` sends prepared bytes; `FakeAgent` answers each command.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

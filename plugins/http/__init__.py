@@ -24,7 +24,7 @@ import re
 import resource
 from collections.abc import Mapping, Sequence
 from functools import partial
-from itertools import chain, islice
+from itertools import batched, chain, islice
 from typing import Literal, TypeAlias
 
 from serfd.hooks import (
@@ -259,8 +259,7 @@ class Plugin:
         )
 
     def _services_changed(self, event: ServiceEvent) -> None:
-        for start in range(0, len(event.changes), DIFFERENCES_MAX):
-            some = event.changes[start : start + DIFFERENCES_MAX]
+        for some in batched(event.changes, DIFFERENCES_MAX, strict=False):
             self._log.publish(SERVICE_CHANGED, {"changes": [change.as_json() for change in some]})
 
     def _changed(self, kind: str, members: Sequence[Member], **more: object) -> None:

@@ -1,7 +1,5 @@
 """Files that come with serfd beside its code: in an installed wheel, or in its source."""
 
-from __future__ import annotations
-
 import os
 
 import serfd

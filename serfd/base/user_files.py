@@ -1,7 +1,5 @@
 """Reads the text files that users supply, in the encodings that editors and shells use."""
 
-from __future__ import annotations
-
 import codecs
 import os
 
@@ -101,7 +99,7 @@ def syntax_hint(text: str, at: int) -> str:
         return f" (found {name(rest[0], ascii(rest[0]))})"
     if rest.startswith(("//", "/*", "#")):
         return " (found a comment)"
-    # Python 3.13 points at the comma, earlier versions behind it.
+    # A parser may point at the comma or behind it.
     if "," in (before[-1:], rest[:1]) and rest.removeprefix(",").lstrip().startswith(("]", "}")):
         return " (found a trailing comma)"
     return ""

@@ -1,7 +1,5 @@
 """The client for asyncio: `async with aio.connect() as serf: await serf.members()`."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -4,8 +4,6 @@ Its sessions' driver blocks on the socket instead of suspending, so `run` comple
 in one go. Commands share a session; each stream has its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterator, Mapping
 from typing import Any, Self
 from weakref import finalize

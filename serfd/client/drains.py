@@ -4,8 +4,6 @@ These commands take an instance out of rotation or put it back, and wait until t
 applied that. The stream's records wait in `inbox`, and `link` is the connection that carries them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from .commands import Request

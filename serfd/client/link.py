@@ -1,7 +1,5 @@
 """`Link`: one connection to an agent, which routes replies and records to their callers."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager

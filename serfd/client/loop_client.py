@@ -3,8 +3,6 @@
 A client starts no task of its own except for a `View`: everything else runs in the caller's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property

@@ -4,8 +4,6 @@ Twisted's own reactors schedule by the wall clock. If it is set forward by an ho
 that is under way times out. If it is set back, a stream waits an hour before it reconnects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from threading import TIMEOUT_MAX, Condition, Thread

@@ -3,8 +3,6 @@
 It starts from the list that the agent has sent, and applies the member events since then.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

@@ -3,8 +3,6 @@
 Its coroutines run on a `SessionDriver`: that of asyncio, that of Twisted, or one that blocks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from inspect import Parameter, Signature, signature
 from typing import Any

@@ -3,8 +3,6 @@
 A stream's records wait in an `Inbox`, which reports with `Dropped` that it has overflowed.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Self
 

@@ -177,15 +177,13 @@ def refusing_alert(error: OSError) -> str:
 
 
 def client_context(authority: str, *, verify: bool = True) -> ssl.SSLContext:
-    """Return settings that accept the same chains of certificates as curl, on every Python.
+    """Return settings that accept the same chains of certificates as curl.
 
     `authority` is a PEM file of trusted certificates; empty: those of the system. Raises OSError.
     """
-    # The default context verifies certificates and host names, and requires TLS 1.2 or later. Its
-    # flags depend on the version of Python: 3.13 added both of those below.
+    # The default context verifies certificates and host names, and requires TLS 1.2 or later.
+    # It trusts an intermediate authority without its root.
     context = ssl.create_default_context(cafile=authority or None)
-    # An intermediate authority may be trusted without its root.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     # An authority from a plain `openssl req -x509` lacks extensions that RFC 5280 demands.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if not verify:

@@ -1,7 +1,5 @@
 """The client for Twisted: commands return Deferreds, and streams are for `async for`."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial

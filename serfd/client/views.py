@@ -4,8 +4,6 @@ A `Roster` holds the members that match the view's filters, and a `Follower` kee
 `View` runs the follower in the background, for asyncio and Twisted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Self
 

@@ -1,7 +1,5 @@
 """The files of a new plugin, for `serfctl plugin new`: the plugin and its tests."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 

@@ -1,7 +1,5 @@
 """Fits the rows of `serfctl status` into a terminal, and keeps their commands fit for copying."""
 
-from __future__ import annotations
-
 _HEADING = r"(?:\S[^:]*:)? *"
 """Matches the heading of a row, such as `Error:`, and the spaces up to its value."""
 _UNBROKEN = r"""(?x)

@@ -56,7 +56,7 @@ def _play_many(options: argparse.Namespace) -> int:
     failed = 0
     cpu = 0.0
     shares = Shares()
-    # Workers that are not forked, the default since Python 3.14, cannot import this module.
+    # Workers that are not forked, which is the default, cannot import this module.
     with get_context("fork").Pool(jobs) if jobs > 1 else nullcontext() as pool:
         for line, has_failed, seconds, judged in (pool.imap if pool else map)(run, options.seeds):
             print(line, flush=True)

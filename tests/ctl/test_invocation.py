@@ -99,7 +99,6 @@ def test_the_agent_can_be_reached_over_a_unix_socket(run, tmp_path, monkeypatch)
             code, out, err = run(*argv)
         assert (code, err) == (0, "")
         assert out.startswith("agent:\n\tname = n1\n")
-        (tmp_path / "rpc.sock").unlink(missing_ok=True)  # asyncio removes it from Python 3.13 on
 
 
 def test_options_override_the_environment(run, monkeypatch):

@@ -142,7 +142,7 @@ def attributes(kind):
 def assigned_to_self(method):
     steps = (step for step in dis.get_instructions(method) if step.opname != "EXTENDED_ARG")
     for load, step in pairwise(steps):
-        # From Python 3.13 on, one instruction may load two variables.
+        # One instruction may load two variables.
         loaded = load.argval if isinstance(load.argval, tuple) else (load.argval,)
         if step.opname == "STORE_ATTR" and loaded[-1] == "self":
             yield step.argval

@@ -7,8 +7,6 @@ Every hook can take `settings`, an instance of the plugin's own class `Settings`
 `needed_permissions` can take `agent`, the node as the plugin sees it.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Mapping, Sequence
 from typing import Any

@@ -29,8 +29,6 @@ from serfd.system.net.unix_port import UnixPort
 
 Received: TypeAlias = Callable[[bytes, Address], object]
 
-_IP_PKTINFO = 8
-"""Linux's number, which Python 3.11 does not name."""
 _PKTINFO_SPACE = socket.CMSG_SPACE(20)
 
 
@@ -224,7 +222,7 @@ class _WildcardSocket(socket.socket):
         if self.family == socket.AF_INET6:
             self.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         else:
-            self.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+            self.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
 
     def recvfrom(self, size: int, flags: int = 0, /) -> tuple[bytes, Any]:
         data, controls, _, source = self.recvmsg(size, _PKTINFO_SPACE, flags)

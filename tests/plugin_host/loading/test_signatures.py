@@ -1,13 +1,8 @@
-"""Since Python 3.14, a plugin's annotations may name classes that it has not imported."""
-
-import sys
+"""A plugin's annotations may name classes that it has not imported."""
 
 import pytest
 
-pytestmark = [
-    pytest.mark.skipif(sys.version_info < (3, 14), reason="Python evaluates each annotation"),
-    pytest.mark.usefixtures("both_modes"),
-]
+pytestmark = pytest.mark.usefixtures("both_modes")
 
 HEAD = """
 from typing import TYPE_CHECKING

@@ -77,7 +77,7 @@ print("after")
 def test_a_forked_child_writes_without_the_thread():
     code = """
 import warnings
-warnings.simplefilter("ignore", DeprecationWarning)  # Python 3.12 warns of a fork beside threads
+warnings.simplefilter("ignore", DeprecationWarning)  # Python warns of a fork beside threads
 print("parent")
 if os.fork():
     os.wait()
