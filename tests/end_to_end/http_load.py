@@ -1,8 +1,8 @@
 """A web server and its clients, to count the requests that planned work loses.
 
-    python3 http_load.py serve PORT [SECONDS_TO_START [STATUS]]
-    python3 http_load.py send HOST PORT RATE
-    python3 http_load.py browse HOST PORT BROWSERS
+    python3.15 http_load.py serve PORT [SECONDS_TO_START [STATUS]]
+    python3.15 http_load.py send HOST PORT RATE
+    python3.15 http_load.py browse HOST PORT BROWSERS
 
 With DATABASE=HOST in its environment, the server needs port 5432 of that host: without it, the
 server crashes at its start, and later answers with status 503. While the file /disk-is-full exists,

@@ -13,7 +13,7 @@ from tests.systemd.units import add_units, documented
 pytestmark = pytest.mark.interop(*PROGRAMS, "haproxy")
 
 RATE = 50
-LOAD = "/usr/bin/python3 /srv/http_load.py"
+LOAD = "/usr/local/bin/python3.15 /srv/http_load.py"
 UNITS = {
     "web.service": f"[Service]\nExecStart={LOAD} serve 8080\n[Install]\nWantedBy=multi-user.target",
     "deploy@.service": "[Service]\nType=oneshot\nExecStart=systemctl restart web\n",

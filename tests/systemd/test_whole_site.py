@@ -10,7 +10,16 @@ import pytest
 
 from tests.end_to_end.processes import until
 from tests.systemd.machines import SOURCE
-from tests.systemd.whole_site import ADDRESS, DEPLOY_LIMIT, LOAD, PAGE, SLOW_START, VERSIONS, Site
+from tests.systemd.whole_site import (
+    ADDRESS,
+    DEPLOY_LIMIT,
+    IMAGE_PYTHON,
+    LOAD,
+    PAGE,
+    SLOW_START,
+    VERSIONS,
+    Site,
+)
 
 FOR_SERFD = "nsenter --mount --target $(systemctl show -P MainPID serfd)"
 """Runs the command that follows with serfd's view of the files."""
@@ -163,7 +172,7 @@ def check_full_disk(site: Site) -> None:
     assert [each for each in requests if each.outcome != "200"] == []
     assert site.balancers()[0] is holder
 
-    remove = "/usr/bin/python3 -c 'import os; os.remove(\"/disk-is-full\")'"
+    remove = f"{IMAGE_PYTHON} -c 'import os; os.remove(\"/disk-is-full\")'"
     holder.run(f"docker exec $(docker ps --quiet) {remove}")
     three.until("[ $(serfctl services -healthy web | wc -l) = 3 ]")
     holder.run(f"{FOR_SERFD} umount /etc/haproxy")

@@ -23,9 +23,11 @@ ADDRESS = "10.9.0.100"
 DEPLOY_LIMIT = 300.0
 _LASTING_WARNINGS = "keeps failing and coming back"
 
-LOAD = "/usr/bin/python3 /srv/http_load.py"
+IMAGE_PYTHON = "/opt/python3.15/bin/python3.15"
+"""The machines' Python, which the images have too."""
+LOAD = f"{IMAGE_PYTHON} /srv/http_load.py"
 _FOR_25_SECONDS = (
-    "/usr/bin/python3 -c "
+    f"{IMAGE_PYTHON} -c "
     "'import os, signal, sys; signal.alarm(25); os.execv(sys.argv[1], sys.argv[1:])'"
 )
 """Runs the program that follows, and lets a signal end it."""
@@ -36,7 +38,7 @@ _FRAGILE = f"test ! -e /broken || exit 3; DATABASE=10.9.0.3 {LOAD} serve 80 1"
 VERSIONS = {
     "1.28": f"{LOAD} serve 80",
     "good": f"test ! -e /slow || {LOAD} serve 80 {SLOW_START}; {LOAD} serve 80 1",
-    "crashes": "/usr/bin/python3 -c 'import missing_library'",
+    "crashes": f"{IMAGE_PYTHON} -c 'import missing_library'",
     "fragile": _FRAGILE,
     "fragile-too": _FRAGILE,
     # Docker starts it again, and from then on it crashes at once.
@@ -49,11 +51,12 @@ apt-get install -y --no-install-recommends prometheus-alertmanager
 echo 'ARGS="--cluster.listen-address="' > /etc/default/prometheus-alertmanager
 systemctl disable prometheus-alertmanager
 """
-_PACK_IMAGE = r"""
-libraries=$(ldd /usr/bin/python3 /usr/lib/python3*/lib-dynload/*.so |
-    grep -o '/lib[^ :]*\.so[^ :]* ')
-tar -chf /srv/image.tar /usr/bin/python3 /usr/lib/python3.* /bin/sh /srv/http_load.py \
-    $(echo "$libraries" | sort -u)
+_PACK_IMAGE = rf"""
+modules=/opt/python3.15/lib/python3.15
+libraries=$(ldd {IMAGE_PYTHON} $modules/lib-dynload/*.so |
+    grep -o '[[:space:]]/[^ :]*\.so[^ :]*' | xargs realpath --no-symlinks | sort -u)
+tar -chf /srv/image.tar --exclude site-packages --exclude 'config-3.*' --exclude test \
+    {IMAGE_PYTHON} $modules $libraries /bin/sh /srv/http_load.py
 """
 
 Requests = AbstractContextManager[list[http_load.Request]]
