@@ -50,7 +50,7 @@ def original_of(path: str) -> str:
     if name not in written:
         return path
     value, is_encrypted = written[name]
-    original = _in_memory(name, os.fsencode(value).decode("unicode_escape").encode("latin-1"))
+    original = _in_memory(os.fsencode(value).decode("unicode_escape").encode("latin-1"))
     return _decrypted(original, name) if is_encrypted else original
 
 
@@ -82,11 +82,12 @@ def _meaning(specifier: re.Match[str]) -> str:
 
 def _decrypted(path: str, name: str) -> str:
     content = ask_systemd("systemd-creds", "decrypt", f"--name={name}", path)
-    return _in_memory(name, os.fsencode(content))
+    return _in_memory(os.fsencode(content))
 
 
-def _in_memory(name: str, content: bytes) -> str:
-    """Return the path of a file that exists only in this process's memory."""
-    file = os.memfd_create(name)
+def _in_memory(content: bytes) -> str:
+    """Return the path of a file without a name, which stays in memory and ends with the process."""
+    # Builds of Python for old C libraries, such as conda's, lack `os.memfd_create`.
+    file = os.open("/dev/shm", os.O_TMPFILE | os.O_RDWR, 0o600)
     os.write(file, content)
     return f"/proc/{os.getpid()}/fd/{file}"
