@@ -40,10 +40,10 @@ class Source(NamedTuple):
         if self.folder:
             module.__package__ = module.__name__
             module.__path__ = [self.folder]
-            # For `importlib.resources`, and for relative imports from Python 3.15 on.
-            module.__spec__ = spec_from_file_location(
-                module.__name__, self.file, submodule_search_locations=module.__path__
-            )
+        # For tracebacks, relative imports and `importlib.resources`.
+        module.__spec__ = spec_from_file_location(
+            module.__name__, self.file, submodule_search_locations=vars(module).get("__path__")
+        )
 
 
 _sources: dict[str, Source] = {}

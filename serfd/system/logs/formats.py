@@ -92,7 +92,10 @@ def json_of(record: logging.LogRecord) -> str:
 def details_of(record: logging.LogRecord) -> str:
     """Return the lines below a record's text: its traceback, or the details it was logged with."""
     if record.exc_info:
-        text = logging.Formatter().formatException(record.exc_info)
+        try:
+            text = logging.Formatter().formatException(record.exc_info)
+        except Exception:  # noqa: BLE001 - Python's hints trust the attributes of a plugin's error
+            text = error_message(record.exc_info[1])
     else:
         details = record.__dict__.get("details", "")
         text = details.getTraceback() if isinstance(details, Failure) else error_message(details)

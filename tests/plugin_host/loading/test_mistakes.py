@@ -1,5 +1,6 @@
 """An error of a plugin's code names the plugin's own line, and a fix only if it would help."""
 
+import logging
 import socket
 import sys
 
@@ -38,7 +39,11 @@ DEEP = "import json; json.loads('{')"
         ("raise SyntaxError('bad input', (b'feed.xml', 1, 1, ''))", "bad input (line 1)"),
     ],
 )
-def test_a_common_mistake_in_a_hook_gets_its_fix(serf_cluster, plugins, statement, advice):
+def test_a_common_mistake_in_a_hook_gets_its_fix(
+    serf_cluster, plugins, monkeypatch, statement, advice
+):
+    # pytest's handlers would fail where Python cannot format an odd error; serfd's do not.
+    monkeypatch.setattr(logging.Formatter, "formatException", lambda *_: "")
     path = plugins.write_module("a", f"@hookimpl\ndef member_join(agent, members): {statement}")
     cluster = serf_cluster(1)
     with cluster.errors_allowed():
@@ -186,3 +191,13 @@ def test_a_port_that_is_in_use_at_import_leads_to_the_hook_start(plugins, source
     with socket.create_server(("127.0.0.1", 0)) as taken:
         plugins.write_module("a", "import socket\n" + source.format(taken.getsockname()))
         assert "; open ports in the hook `start`" in plugins.error("a")
+
+
+def test_the_traceback_of_a_plugins_file_causes_no_warning(serf_cluster, plugins, recwarn):
+    path = plugins.write_module("a", "@hookimpl\ndef member_join(): 1 / 0")
+    cluster = serf_cluster(1)
+    with cluster.errors_allowed():
+        cluster.load(path)
+        cluster.join("n2")
+    assert "ZeroDivisionError" in cluster.stats().last_error
+    assert [each for each in recwarn if each.category is DeprecationWarning] == []

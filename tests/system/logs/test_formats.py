@@ -14,6 +14,7 @@ from serfd.system.logs.formats import (
     LEVELS,
     LINE_SIZE_MAX,
     TRACE,
+    details_of,
     json_of,
     line_of,
 )
@@ -184,3 +185,9 @@ def test_an_object_is_one_line_of_ascii_with_the_traceback_in_a_field_of_its_own
     assert fields["traceback"].startswith("Traceback (most recent call last):\n")
     assert fields["traceback"].endswith("KeyError: 'n\\udcff é'")
     assert json.loads(json_of(with_details("x", "one\ntwo\n")))["traceback"] == "one\ntwo"
+
+
+def test_an_error_that_python_cannot_format_is_logged_with_its_message():
+    error = ModuleNotFoundError("no driver", name=5)
+    failed = logging.makeLogRecord({"msg": "failed", "exc_info": (type(error), error, None)})
+    assert "no driver" in details_of(failed)
