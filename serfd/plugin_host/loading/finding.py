@@ -29,6 +29,7 @@ from serfd.plugin_host.loading.installed_packages import (
     ENTRY_POINTS,
     is_found_after_restart,
     offered_plugins,
+    package_of,
 )
 from serfd.plugin_host.loading.mistakes import IMPORT_HOOKIMPL, advice_for, own_line
 from serfd.plugin_host.loading.other_writers import other_writers
@@ -154,8 +155,7 @@ class InstalledPlugin(Struct, frozen=True):
     @classmethod
     def of(cls, name: str, entry_point: "EntryPoint") -> "InstalledPlugin":
         """Return the plugin `name`, with the version of its package that is installed now."""
-        dist = entry_point.dist
-        return cls(name, entry_point, *((dist.name, dist.version) if dist else ("", "")))
+        return cls(name, entry_point, *package_of(entry_point))
 
     @property
     def source(self) -> str:
@@ -299,8 +299,7 @@ class Places:
         return sorted(
             entry.name
             for entry in self._entry_points
-            # A package whose installation was interrupted may have no name.
-            if entry.dist and _normalized(entry.dist.name or "") == _normalized(package)
+            if _normalized(package_of(entry)[0]) == _normalized(package)
         )
 
     def _names(self) -> list[str]:

@@ -27,6 +27,15 @@ def offered_plugins() -> "list[EntryPoint]":
     return list(entry_points(group=ENTRY_POINTS))
 
 
+def package_of(entry_point: "EntryPoint") -> tuple[str, str]:
+    """Return the package's name and version. An interrupted installation may have left neither."""
+    with suppress(FileNotFoundError):
+        if entry_point.dist is not None:
+            metadata = entry_point.dist.metadata
+            return metadata.get("Name", ""), metadata.get("Version", "")
+    return "", ""
+
+
 def may_have_entry_points(group: str) -> bool:
     """Return False only if no installed package has an entry point in this group."""
     finders = (finder for finder in sys.meta_path if finder is not PathFinder)

@@ -208,3 +208,4 @@ def test_a_half_removed_package_does_not_spoil_the_hint(plugins, install, tmp_pa
     install("irc", "ep_chat", "class Plugin: ...")
     (tmp_path / "site/serfd_irc-1.2.dist-info/METADATA").write_text("")
     assert plugins.error("metrcs").startswith("no plugin 'metrcs'")
+    assert [each.source for each in plugins.load("irc")] == ["ep_chat (installed package)"]
