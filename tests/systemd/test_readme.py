@@ -25,7 +25,9 @@ WHEELS = SOURCE / "build/readme-wheels"
 [PACKAGES] = re.findall(r"`apt-get install (.*?)`", (SOURCE / "README.md").read_text())
 # The clone is in a home directory, which the service cannot read.
 PREPARE = f"""
-DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends {PACKAGES}
+export DEBIAN_FRONTEND=noninteractive
+apt-get install --yes --no-install-recommends {PACKAGES}
+apt-get install --yes ca-certificates  # as on any host that reaches PyPI; the package recommends it
 mkdir ~/serfd
 cp -r Makefile pyproject.toml README.md LICENSE conf packaging plugins serfd ~/serfd
 cp -r {WHEELS} /srv/wheels
