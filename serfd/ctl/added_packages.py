@@ -25,7 +25,7 @@ from typing import Any
 
 from serfd.base import installation
 from serfd.ctl.invocation import CommandFailure
-from serfd.ctl.pip import Pip, normalized
+from serfd.ctl.pip import Pip, normalized, versions_in
 
 FORMAT = 1
 """The version of the format of requested.json."""
@@ -66,10 +66,7 @@ class Generation:
 
     def versions(self) -> dict[str, str]:
         """Return the version of each installed package, by its name."""
-        return {
-            normalized(package.name): package.version
-            for package in distributions(path=[str(self.site)])
-        }
+        return versions_in([str(self.site)])
 
     def plugins(self) -> set[str]:
         """Return the names of the plugins that the packages offer."""

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import sysconfig
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib.metadata import distributions
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -43,13 +44,7 @@ class Pip:
             for folder in sys.path
             if folder.startswith("/") and added not in Path(folder).parents
         ]
-        found = [
-            package
-            for package in distributions(path=self._own_sys_path)
-            if "Name" in package.metadata
-        ]
-        # In reverse, so that of two versions the one that comes first on the path wins.
-        self.own = {normalized(package.name): package.version for package in reversed(found)}
+        self.own = versions_in(self._own_sys_path)
         """The versions of the packages that are there without being added, by their names."""
         if "pip" not in self.own:
             self._own_sys_path.insert(0, str(_wheel_of_pip()))
@@ -113,6 +108,15 @@ class Pip:
             if "(constraint)" in said:
                 said += "\nThe constraints are the versions of serfd's own libraries."
             raise CommandFailure(f"pip failed:\n{said}")
+
+
+def versions_in(folders: list[str]) -> dict[str, str]:
+    """Return the version of each package in these folders, by its name. The first one wins."""
+    versions: dict[str, str] = {}
+    for package in distributions(path=folders):
+        with suppress(FileNotFoundError, KeyError):  # an interrupted installation has no metadata
+            versions.setdefault(normalized(package.name), package.version)
+    return versions
 
 
 def _wheel_of_pip() -> Path:

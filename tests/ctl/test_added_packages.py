@@ -187,3 +187,11 @@ def test_the_extras_of_a_library_that_serfd_has_are_installed_and_kept(
     packages.change_packages("rebuild", [])
     assert added.versions() == {"library": "1"}
     assert "No version has changed" in install("own[more]")
+
+
+def test_a_package_that_has_lost_its_metadata_is_ignored(added, tmp_path, monkeypatch):
+    (tmp_path / "own/half_removed-1.dist-info").mkdir(parents=True)
+    monkeypatch.syspath_prepend(tmp_path / "own")
+    own = Pip(added.folder.parent).own
+    assert "twisted" in own
+    assert "half-removed" not in own
