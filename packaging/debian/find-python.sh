@@ -2,11 +2,13 @@
 PYTHON=python3.15
 
 check_python() {  # check_python PATH: fails, and says why, unless the service can run serfd with it
-    # The unit hides these directories from the service.
-    case $(readlink -f "$1") in /root/* | /home/* | /run/user/* | /tmp/* | /var/tmp/*)
-        echo "$1 leads to $(readlink -f "$1"), which the service cannot see." >&2
-        return 1
-    esac
+    target=$(readlink -f "$1")
+    for hidden in /root /home /run/user /tmp /var/tmp; do  # by the unit
+        case $target in "$hidden"/*)
+            echo "$1 leads to $target, which the service cannot see." >&2
+            return 1
+        esac
+    done
     # As the user nobody, because the user serfd may not exist yet.
     setpriv --reuid 65534 --regid 65534 --clear-groups env -i "$1" -I -c 'if True:
         import ctypes, os, sqlite3, ssl, sys, zlib
