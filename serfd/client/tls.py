@@ -7,6 +7,7 @@ Imported only when TLS is used: ssl takes as long to import as everything else i
 
 from __future__ import annotations
 
+import os
 import socket
 import ssl
 
@@ -29,6 +30,8 @@ _OTHER_ADDRESS = 64
 _NO_CERTIFICATE = ("certificate required", "handshake failure")
 """Alerts of an agent that requires a client certificate, in TLS 1.3 and 1.2."""
 
+_HOST_AUTHORITIES = "/etc/ssl/certs"
+"""A Python with its own OpenSSL, such as conda's, does not look here by itself."""
 _IS_IT_TLS = "Does the agent's [rpc_tls] name a certificate? If not, connect without `tls`."
 
 
@@ -184,6 +187,8 @@ def client_context(authority: str, *, verify: bool = True) -> ssl.SSLContext:
     # The default context verifies certificates and host names, and requires TLS 1.2 or later.
     # It trusts an intermediate authority without its root.
     context = ssl.create_default_context(cafile=authority or None)
+    if not (authority or "SSL_CERT_FILE" in os.environ or "SSL_CERT_DIR" in os.environ):
+        context.load_verify_locations(capath=_HOST_AUTHORITIES)
     # An authority from a plain `openssl req -x509` lacks extensions that RFC 5280 demands.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if not verify:

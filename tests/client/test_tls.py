@@ -2,9 +2,11 @@
 
 import os
 import re
+import shutil
 import socket
 import ssl
 import struct
+import subprocess
 import threading
 from datetime import timedelta
 
@@ -12,7 +14,7 @@ import pytest
 
 from serfd.client.connection import Connection
 from serfd.client.errors import CannotConnect, ConnectionClosed, RpcError
-from serfd.client.tls import TlsSocket
+from serfd.client.tls import TlsSocket, client_context
 from serfd.client.tls_files import TlsFiles
 from tests.certificates import Authority, unusual_authorities
 from tests.fake_agent import HELLO, RecordedAgent, reply
@@ -72,6 +74,34 @@ def test_an_intermediate_authority_and_one_without_key_usage_can_be_trusted(tmp_
             Connection(agent.address, tls=TlsFiles(str(authority.file)), timeout=10) as client,
         ):
             assert not client.members()
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="needs the program openssl")
+def test_the_hosts_authorities_are_trusted_unless_others_are_named(
+    authority, good, tmp_path, monkeypatch
+):
+    def is_trusted(named):
+        to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = client_context(named).wrap_bio(to_client, to_server, server_hostname="localhost")
+        server = good.wrap_bio(to_server, to_client, server_side=True)
+        for side in client, server:
+            with pytest.raises(ssl.SSLWantReadError):
+                side.do_handshake()
+        try:
+            client.do_handshake()
+        except ssl.SSLCertVerificationError:
+            return False
+        return True
+
+    subprocess.run(["openssl", "rehash", authority.file.parent], check=True, capture_output=True)
+    monkeypatch.setattr("serfd.client.tls._HOST_AUTHORITIES", str(authority.file.parent))
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+    other = str(Authority(tmp_path, "other").file)
+    assert is_trusted("")
+    assert not is_trusted(other)
+    monkeypatch.setenv("SSL_CERT_FILE", other)
+    assert not is_trusted("")
 
 
 def test_an_answer_longer_than_a_tls_record_arrives_completely(good, tls):
