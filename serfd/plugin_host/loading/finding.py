@@ -249,7 +249,10 @@ class Places:
         if len(f"{file}.py") > _FILE_NAME_MAX:
             raise InvalidTable(f"[plugins.{name}]: the plugin's name is too long for a file")
         for folder in self._plugin_dirs:
-            path = _in_folder(folder, file)
+            try:
+                path = _in_folder(folder, file)
+            except OSError as error:
+                raise _unreadable(name, folder / file, error) from None
             if path is not None:
                 return _read(name, path, "plugin_dirs")
         installed = [
@@ -362,15 +365,23 @@ def _is_port_in_use(error: BaseException) -> bool:
 
 
 def _in_folder(folder: Path, name: str) -> Path | None:
-    """Return the plugin's file `NAME.py` or its folder `NAME`, if there is one."""
+    """Return the plugin's file `NAME.py` or its folder `NAME`, if any. Raises OSError."""
     path = folder / f"{name}.py"
-    if path.is_file():
+    if _is_file(path):
         return path
-    if (folder / name / INIT).is_file():
+    if _is_file(folder / name / INIT):
         return folder / name
     # A dangling link is found too, or another plugin of this name would run in its place.
     links = (path, folder / name, folder / name / INIT)
     return next((link for link in links if link.is_symlink() and not link.exists()), None)
+
+
+def _is_file(path: Path) -> bool:
+    """Unlike `Path.is_file`, raise OSError if this user may not look."""
+    try:
+        return stat.S_ISREG(path.stat().st_mode)
+    except FileNotFoundError, NotADirectoryError:
+        return False
 
 
 def _read(name: str, path: Path, origin: str) -> PluginFile:

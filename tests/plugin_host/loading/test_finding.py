@@ -1,5 +1,6 @@
 """Where plugins are looked for, and files that cannot be loaded."""
 
+import errno
 import os
 import sys
 from pathlib import Path
@@ -209,3 +210,20 @@ def test_a_half_removed_package_does_not_spoil_the_hint(plugins, install, tmp_pa
     (tmp_path / "site/serfd_irc-1.2.dist-info/METADATA").write_text("")
     assert plugins.error("metrcs").startswith("no plugin 'metrcs'")
     assert [each.source for each in plugins.load("irc")] == ["ep_chat (installed package)"]
+
+
+def test_a_bundled_plugin_does_not_replace_one_that_cannot_be_read(plugins, monkeypatch):
+    def stat(path, *args, **options):
+        if plugins.own / "a" in Path(path).parents:
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
+        return real_stat(path, *args, **options)
+
+    plugins.write("a", EMPTY, to=plugins.bundled)
+    (plugins.own / "a").mkdir()
+    (plugins.own / "a/__init__.py").write_text("class Plugin: ...")
+    real_stat = os.stat
+    with monkeypatch.context() as patches:  # no mode keeps root out
+        patches.setattr(os, "stat", stat)
+        error = plugins.error("a")
+    assert "plugin 'a': cannot read" in error
+    assert "Permission denied" in error
