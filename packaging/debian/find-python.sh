@@ -1,13 +1,25 @@
 # Debian 12 and 13 have no package of this Python, so the package cannot depend on one.
 PYTHON=python3.15
 
+links_from() (  # links_from PATH: prints each path on the way to the file, as written and as resolved
+    step=$1
+    while cd -P "$(dirname "$step")"; do
+        step=$PWD/$(basename "$step")
+        echo "$step"
+        [ -L "$step" ] || break
+        step=$(realpath --no-symlinks "$(readlink "$step")")
+        echo "$step"
+    done
+)
+
 check_python() {  # check_python PATH: fails, and says why, unless the service can run serfd with it
-    target=$(readlink -f "$1")
-    for hidden in /root /home /run/user /tmp /var/tmp; do  # by the unit
-        case $target in "$hidden"/*)
-            echo "$1 leads to $target, which the service cannot see." >&2
-            return 1
-        esac
+    for step in $(links_from "$1"); do
+        for hidden in /root /home /run/user /tmp /var/tmp; do  # by the unit
+            case $step in "$hidden"/*)
+                echo "$1 leads to $step, which the service cannot see." >&2
+                return 1
+            esac
+        done
     done
     # As the user nobody, because the user serfd may not exist yet.
     setpriv --reuid 65534 --regid 65534 --clear-groups env -i "$1" -I -c 'if True:
