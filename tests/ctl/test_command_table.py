@@ -2,8 +2,8 @@
 
 import json
 import sys
+from annotationlib import Format, get_annotations
 from importlib import import_module
-from inspect import get_annotations
 
 import pytest
 
@@ -299,7 +299,7 @@ def test_an_invalid_answer_is_an_error_and_not_a_traceback(run, command, answer)
 def test_every_command_has_a_function(command):
     module, name = command.function.split(".")
     function = getattr(import_module(f"serfd.ctl.commands.{module}"), name)
-    assert get_annotations(function) == {"given": "Parsed", "return": "str"}
+    assert get_annotations(function, format=Format.STRING) == {"given": "Parsed", "return": "str"}
 
 
 def test_an_option_is_a_flag_in_every_command_or_in_none():

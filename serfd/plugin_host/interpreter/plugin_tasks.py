@@ -22,7 +22,7 @@ from serfd.plugin_host.interpreter.attribution import Owner
 from serfd.plugin_host.interpreter.guest_loop import GuestLoop
 from serfd.plugin_host.interpreter.guest_tasks import Steps, StockTask
 
-AnyTask: TypeAlias = "asyncio.Task[Any]"
+AnyTask: TypeAlias = asyncio.Task[Any]
 
 CLEANUP_TIME = 1.0
 """Seconds that cancelled tasks get to clean up when their plugin stops."""
