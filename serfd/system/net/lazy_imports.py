@@ -1,6 +1,6 @@
 """Puts off what Twisted and asyncio import for TLS until it is used.
 
-A bare daemon takes 37 MiB. `ssl` would add 4.5 MiB to that, `http.cookiejar`, which imports it, 2.5
+`ssl` would add about 4.5 MiB to a bare daemon's memory, `http.cookiejar`, which imports it, 2.5
 more, and pyOpenSSL 14 more. A stand-in imports its module at the first use, so TLS works in every
 plugin, and a library that needs more of a module than expected gets it. Only private names of
 Twisted and asyncio keep a stand-in; whoever imports a module gets the real one.
