@@ -1,15 +1,16 @@
 # Debian 12 and 13 have no package of this Python, so the package cannot depend on one.
 PYTHON=python3.15
 
-links_from() (  # links_from PATH: prints each path on the way to the file, as written and as resolved
-    step=$1
-    while cd -P "$(dirname "$step")"; do
-        step=$PWD/$(basename "$step")
-        echo "$step"
-        [ -L "$step" ] || break
-        step=$(realpath --no-symlinks "$(readlink "$step")")
-        echo "$step"
-    done
+links_from() (  # links_from PATH: prints each directory, link and file on the way to an existing file
+    [ "$1" != / ] || return 0
+    links_from "$(dirname "$1")"
+    folder=$(readlink -f "$(dirname "$1")")
+    step=${folder%/}/$(basename "$1")
+    echo "$step"
+    [ -L "$step" ] || return 0
+    target=$(readlink "$step")
+    case $target in /*) ;; *) target=$folder/$target ;; esac
+    links_from "$target"
 )
 
 check_python() {  # check_python PATH: fails, and says why, unless the service can run serfd with it
