@@ -8,7 +8,8 @@ already, one probe timeout of silence is enough. A death notice alone never move
 may be forged.
 
 The claimant must answer, too. Otherwise the rumours about a dead member that had two addresses
-would move its name back and forth forever, and it would never be reported as failed.
+would move its name back and forth forever, and it would never be reported as failed. If the holder
+has failed or left, the claimant has a suspect's time for that, because its link may be slow.
 
 If the name is this node's own, only the claimant is pinged, and the layer above decides. A node
 that is alone has nobody to decide, so it keeps pinging this namesake, to report it while it lives.
@@ -49,6 +50,8 @@ class NameConflict(Struct, eq=False):
     """The claimant's newest rumour."""
     began_at: float
     holder_deadline: float
+    claimant_deadline: float = -math.inf
+    """Until when a silent claimant keeps the conflict open beyond `holder_deadline`."""
     holder_seq: int | None = None
     """The sequence number of the pings to the holder; None once it has answered."""
     claimant_seq: int | None = None
@@ -65,11 +68,20 @@ class NameConflict(Struct, eq=False):
         """Whether the holder is being pinged; otherwise it has answered."""
         return self.holder_seq is not None
 
-    def heard_again(self, rumour: Alive) -> None:
-        """Note a newer rumour of the same claimant; another claimant has to wait."""
+    @property
+    def deadline(self) -> float:
+        """When the conflict is decided, unless an answer comes first."""
+        if self.claimant_seq is None:
+            return self.holder_deadline
+        return max(self.holder_deadline, self.claimant_deadline)
+
+    def heard_again(self, rumour: Alive) -> bool:
+        """Return whether a rumour is of the same claimant, and keep it if it is newer."""
         held = self.rumour
-        if (rumour.addr, rumour.port) == (held.addr, held.port):
+        is_same = (rumour.addr, rumour.port) == (held.addr, held.port)
+        if is_same:
             self.rumour = max(held, rumour, key=lambda claim: claim.incarnation)
+        return is_same
 
 
 class ConflictOutcomes(Protocol):
@@ -134,10 +146,15 @@ class Conflicts:
             # The claim is dropped if `_begin` cannot make room, because all conflicts are open.
             begins = len(self._holder_pings) < CONFLICTS_MAX
         else:
-            # An open conflict goes on. One that the holder has won stays in `_by_name`, so that
-            # further copies of the claim start no new pings before `claimable_at`.
-            conflict.heard_again(rumour)
-            begins = not conflict.is_open and self.context.now >= conflict.claimable_at
+            is_same_claimant = conflict.heard_again(rumour)
+            now = self.context.now
+            if conflict.is_open:
+                # Another claimant waits for the holder, but not for a claimant that is silent.
+                begins = not is_same_claimant and now >= conflict.holder_deadline
+            else:
+                # A conflict that the holder has won stays in `_by_name`, so that further copies of
+                # the claim start no new pings.
+                begins = now >= conflict.claimable_at
         if begins:
             self._begin(held, rumour)
 
@@ -150,7 +167,7 @@ class Conflicts:
         has_claimant_answered = conflict.claimant_seq is None
         # The holder was forgotten, or has stayed silent. If the claimant is silent too and no death
         # notice waits, nothing changes, and ordinary probes judge the holder.
-        if held is None or now >= conflict.holder_deadline:
+        if held is None or now >= conflict.deadline:
             self.forget(name)
             if has_claimant_answered:
                 self._move(held, conflict.rumour)
@@ -185,7 +202,7 @@ class Conflicts:
             conflict.holder_deadline = min(conflict.holder_deadline, soonest)
             due = timers.time_of(self._holder_overdue, rumour.node)
             assert due is not None
-            timers.call_at(min(due, conflict.holder_deadline), self._holder_overdue, rumour.node)
+            timers.call_at(min(due, conflict.deadline), self._holder_overdue, rumour.node)
         return True
 
     def farewell_heard(self, held: Peer, farewell: Dead) -> None:
@@ -229,6 +246,8 @@ class Conflicts:
             self.forget(next(name for name, old in self._by_name.items() if not old.is_open))
         now = self.context.now
         conflict = NameConflict(rumour, now, holder_deadline=now + self._silence_allowed(held))
+        if not held.is_present:
+            conflict.claimant_deadline = now + self.outcomes.suspicion_timeout_min()
         conflict.holder_seq = self._holder_pings.open(conflict)
         conflict.claimant_seq = self._claimant_pings.open(conflict)
         self._by_name[rumour.node] = conflict
@@ -254,13 +273,15 @@ class Conflicts:
             self.prober.ping(conflict.claimant_seq, held.name, there)
         conflict.holder_pings += 1
         again = self.context.now + self._pauses.pause(conflict.holder_pings)
-        self.context.timers.call_at(
-            min(again, conflict.holder_deadline), self._holder_overdue, held.name
-        )
+        self.context.timers.call_at(min(again, conflict.deadline), self._holder_overdue, held.name)
 
     def _claimant_acked(self, conflict: NameConflict, ack: Ack) -> None:
         self._claimant_pings.close(ack.seq)
         conflict.claimant_seq = None
+        name = conflict.rumour.node
+        due = self.context.timers.time_of(self._holder_overdue, name)
+        if due is not None and due > conflict.deadline:
+            self.context.timers.call_at(conflict.deadline, self._holder_overdue, name)
 
     def _holder_acked(self, conflict: NameConflict, ack: Ack) -> None:
         self._holder_pings.close(ack.seq)

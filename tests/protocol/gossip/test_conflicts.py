@@ -277,3 +277,33 @@ def test_a_node_is_not_its_own_namesake_at_another_form_of_its_address() -> None
     [(to, ping)] = one.take(Ping)
     one.hear(Ack(ping.seq), source=to)
     assert (to, one.node.memberlist.conflicts.namesake) == ("n1", None)
+
+
+@pytest.mark.parametrize("notice", [Dead(1, "n2", "n2"), Dead(1, "n2", "n3")])
+@pytest.mark.parametrize(("round_trip", "status"), [(2.0, "alive"), (4.5, None)])
+def test_a_member_that_returns_behind_a_slow_link_has_as_much_time_as_a_suspect(
+    notice: Dead, round_trip: float, status: str | None
+) -> None:
+    one = OneNode("n2", "n3")
+    one.hear(notice)
+    before = one.statuses()["n2"]
+    claim = OneNode.alive("n2", 5, addr=THERE)
+    one.hear(claim)
+    (ping,) = [ping for to, ping in one.take(Ping) if to == "n99"]
+    one.run_until(1.0, answering=["n3"])
+    one.hear(claim)  # a further copy must not void the pings that are on their way
+    one.run_until(round_trip, answering=["n3"])
+    one.hear(Ack(ping.seq), source="n99")
+    one.run_until(round_trip + 0.01, answering=["n3"])
+    assert one.statuses()["n2"] == (status or before)
+    assert (place(one, "n2") == THERE) is (status == "alive")
+
+
+def test_a_silent_claimant_does_not_hold_up_a_member_that_returns_at_a_third_address() -> None:
+    one = OneNode("n2", "n3")
+    one.hear(Dead(1, "n2", "n3"))
+    one.hear(OneNode.alive("n2", 5, addr=bytes((10, 0, 0, 98))))
+    one.run_until(0.6, answering=["n3"])
+    one.hear(OneNode.alive("n2", 6, addr=THERE))
+    one.run_until(1.2, answering=["n3", "n99"])
+    assert place(one, "n2") == THERE
