@@ -30,7 +30,12 @@ from serfd.agent.mailbox import Delivery, Lost, Mailbox, Pending
 from serfd.events import MemberEvent, ServiceEvent, Trust, UserEvent
 from serfd.plugin_host.delivery.failure_policy import CRASHES_MAX, FailurePolicy
 from serfd.plugin_host.delivery.hold_up import HoldUp
-from serfd.plugin_host.delivery.keeping import keeping_of, lets_changes_pass, repeats_cut_off
+from serfd.plugin_host.delivery.keeping import (
+    has_stand_ins,
+    keeping_of,
+    lets_changes_pass,
+    repeats_cut_off,
+)
 from serfd.plugin_host.delivery.log_readers import is_read
 from serfd.plugin_host.delivery.logbook import FAILED_MAX, Logbook, identity_of
 from serfd.plugin_host.delivery.logbook_entries import Ending, Logged, arrival_time
@@ -411,8 +416,17 @@ class Deliveries:
             if changes := len(self.mailbox) - stored:
                 line = "plugin %s: stopping, %d waiting changes are not delivered"
                 log.info(line, self._plugin.name, changes)
+                self._list_unposted_changes()
         elif self.mailbox:
             self._drop_waiting()
+
+    def _list_unposted_changes(self) -> None:
+        """List a webhook's waiting changes. Unlike hooks, it does not catch up after a restart."""
+        if self._keeping.posted is None or has_stand_ins(self._plugin):
+            return
+        for event in self.mailbox:
+            if not self._keeping.stores(event) and self.has_filter_for(event):
+                self.logbook.not_run(event, "not posted: serfd has stopped while it waited")
 
     def _log_kept(self, count: int) -> None:
         if count:

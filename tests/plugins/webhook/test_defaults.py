@@ -142,6 +142,27 @@ def test_a_members_failure_waits_for_a_busy_receiver(
 
 
 @pytest.mark.parametrize("once", [False, True])
+def test_a_change_that_waits_at_a_restart_is_listed_unless_another_member_posts_it(
+    load, receiver, once
+):
+    cluster = load(4, ["user:deploy", "member-failed"], once=once)
+    cluster.unload("webhook", on=["n3", "n4"])
+    operator = Operator(cluster, "webhook")
+    receiver.refuses, receiver.refusal = lambda post: True, (503, {})
+    cluster.fail("n3")
+    cluster.leave("n4")  # waits too, but is not for this receiver
+    with cluster.errors_allowed():
+        cluster.restart("n1")
+    receiver.refuses = lambda post: False
+    cluster.run(90)
+    assert [post["event"] for post in receiver.posts()] == ["member-failed"]
+    failed = [what for what, state in operator.states().items() if state == "failed"]
+    assert failed == ([] if once else ["member-failed"])
+    if failed:
+        assert operator.skip("member-failed")["Done"]
+
+
+@pytest.mark.parametrize("once", [False, True])
 def test_changes_wait_for_ten_minutes_in_all_and_not_each(load, receiver, once):
     body = '{"text": "$event $name"}'
     cluster = load(5, ["user:deploy", "member-failed", "member-leave"], once=once, body=body)
