@@ -68,7 +68,7 @@ _WRONG_USES = {
     ),
     r"type Member is not JSON serializable": "pass member.as_json() for each member",
     r"'method' object is not (iterable|subscriptable)": "call the method, with ()",
-    r"no running event loop": "asyncio runs in hooks that are defined with async def",
+    r"no (running|current) event loop": "asyncio runs in hooks that are defined with async def",
 }
 """The advice for other errors, by a pattern of Python's message."""
 

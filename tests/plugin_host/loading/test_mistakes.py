@@ -23,6 +23,7 @@ DEEP = "import json; json.loads('{')"
         ("agent.data_dir", "; use agent.state_dir"),
         ("agent.membres()", "; did you mean 'members'?"),
         ("list(agent.members)", "; call the method, with ()"),
+        ("import asyncio; asyncio.get_event_loop()", "hooks that are defined with async def"),
         ("members.name", "so write `for member in members:`"),
         ("members[0].hostname", "; did you mean 'name'?"),
         ("members[0]['name']", "; write member.name or member.tags[KEY]"),
