@@ -93,10 +93,10 @@ def _last_success(agent):
     return next((int(it.version) for it in known_deploys(agent) if it.result == "succeeded"), None)
 
 
-def brakes(fleet, audit):
+def brakes(fleet, audit, forced):
     """Yield what deploys that should have stopped, and steps that nobody asked for, have done."""
     log, truth, judges = fleet.deploys.log, audit.truth, audit.shares.judges
-    yield from _automatic_steps(log, audit, fleet.plan.at_once)
+    yield from _automatic_steps(log, audit, fleet.plan.at_once, forced)
     yield from _repetitions(log, audit)
     for at, stopper, version in log.stops:
         ailing = truth.ailing(at - SETTLED, at + SPREAD)
@@ -114,7 +114,7 @@ def brakes(fleet, audit):
             yield Complaint(at, f"dead version: {version} has died on {job.who}, and has succeeded")
 
 
-def _automatic_steps(log, audit, at_once):
+def _automatic_steps(log, audit, at_once, forced):
     """At most `at_once` machines stop serving unasked.
 
     None does while one that served nothing is catching up, or after that has failed on one.
@@ -122,6 +122,8 @@ def _automatic_steps(log, audit, at_once):
     out, served_at = set(), {}
     for before, after in pairwise(log.samples):
         serving = {key for key, it in before.healths.items() if it == "passing"} - before.failing
+        # An instance stays `passing` while its whole machine is withdrawn.
+        serving -= {it.who for it in forced if it.since <= before.at < it.until}
         served_at |= dict.fromkeys(serving, before.at)
         taken = (after.catching_up - out) & serving
         out = (out & after.catching_up) | taken

@@ -146,7 +146,7 @@ class Run:
         yield from Fitness(fleet, self._truth_for_leases()).complaints(self.shares)
         forced = [one for one in fleet.mishaps.all if one.kind == MAINTENANCE]
         yield from deploy_audits.complaints(fleet.deploys.log, audit, plan.healthy_min, forced)
-        yield from deploy_audits.brakes(fleet, audit)
+        yield from deploy_audits.brakes(fleet, audit, forced)
         yield from self._backends()
         yield from fleet.mirrors.false_ends(audit)
         yield from audit.overlaps(one for one in fleet.programs if one.what in ("once", "long"))
