@@ -103,7 +103,7 @@ def play_regressions(options):
     paths = named or sorted(plan_files.REGRESSIONS.glob("*.toml"))
     failed = 0
     for path in paths:
-        gc.collect(1)
+        _collect_last_run()
         complaints = _by_kind(_played(plan_files.read(path)), options).values()
         for at, what in complaints:
             print(f"{path.name} FAILED: {what}; at {at:.1f} s of its run", flush=True)
@@ -161,12 +161,22 @@ def _with_only(plan, numbers):
 
 def _one_of_many(options, seed):
     started_at = time.process_time()
-    gc.collect(1)
+    _collect_last_run()
     run = _played(_plan(options, seed))
     seconds = time.process_time() - started_at
     longest = {run.plan.has_quorum: run.outage} if isinstance(run, Run) else {}
     posts = run.fleet.posts if isinstance(run, OutageRun) else Counter()
     return _by_kind(run, options), run.shares, seconds, longest, posts
+
+
+def _collect_last_run():
+    """Free the last run's daemons, without the errors that only this causes.
+
+    It closes the coroutines of a killed daemon, and so runs their `finally`, as no real kill does.
+    """
+    logging.disable()
+    gc.collect(1)
+    logging.disable(logging.NOTSET)
 
 
 def _told(outage):

@@ -31,3 +31,11 @@ def test_two_holders_of_a_job_cost_no_occurrence(name):
     done = subprocess.run(sweep, capture_output=True, text=True, timeout=900, check=True)
     assert "Running job 'once'" in done.stdout
     assert not re.search("Job 'once' (has|may have) missed", done.stdout)
+
+
+@pytest.mark.series
+def test_a_daemon_that_was_killed_in_one_run_logs_nothing_before_the_next():
+    name = "daemon-is-killed-in-a-reload"
+    sweep = [sys.executable, "-m", "tests.sweep", "--regressions", name, name]
+    done = subprocess.run(sweep, capture_output=True, text=True, timeout=900, check=True)
+    assert done.stderr == ""
