@@ -421,7 +421,7 @@ class Deliveries:
             self._drop_waiting()
 
     def _list_unposted_changes(self) -> None:
-        """List a webhook's waiting changes. Unlike hooks, it does not catch up after a restart."""
+        """List a webhook's waiting changes, which the next start does not deliver."""
         if self._keeping.posted is None or has_stand_ins(self._plugin):
             return
         for event in self.mailbox:

@@ -150,7 +150,8 @@ class Conflicts:
             now = self.context.now
             if conflict.is_open:
                 # Another claimant waits for the holder, but not for a claimant that is silent.
-                begins = not is_same_claimant and now >= conflict.holder_deadline
+                is_extended = conflict.holder_deadline <= now < conflict.deadline
+                begins = is_extended and not is_same_claimant
             else:
                 # A conflict that the holder has won stays in `_by_name`, so that further copies of
                 # the claim start no new pings.
@@ -272,7 +273,11 @@ class Conflicts:
             there = socket_address(conflict.rumour.addr, conflict.rumour.port)
             self.prober.ping(conflict.claimant_seq, held.name, there)
         conflict.holder_pings += 1
-        again = self.context.now + self._pauses.pause(conflict.holder_pings)
+        pause = self._pauses.pause(conflict.holder_pings)
+        if not held.is_present:
+            # The claimant may come up at any moment, and its rumour then starts no new pings.
+            pause = min(pause, self.config.probe_timeout)
+        again = self.context.now + pause
         self.context.timers.call_at(min(again, conflict.deadline), self._holder_overdue, held.name)
 
     def _claimant_acked(self, conflict: NameConflict, ack: Ack) -> None:

@@ -307,3 +307,25 @@ def test_a_silent_claimant_does_not_hold_up_a_member_that_returns_at_a_third_add
     one.hear(OneNode.alive("n2", 6, addr=THERE))
     one.run_until(1.2, answering=["n3", "n99"])
     assert place(one, "n2") == THERE
+
+
+def test_a_third_address_does_not_replace_a_claimant_that_has_answered() -> None:
+    one = OneNode("n2", "n3")
+    one.run_until(5.0, answering=["n2", "n3"])
+    one.events()
+    one.hear(OneNode.alive("n2", 2, addr=THERE))
+    one.run_until(5.6, answering=["n3", "n99"])
+    one.hear(Dead(1, "n2", "n3"), OneNode.alive("n2", 1, addr=bytes((10, 0, 0, 98))))
+    one.run_until(10.0, answering=["n3", "n99"])
+    assert one.events() == [("member-update", ["n2"])]
+    assert place(one, "n2") == THERE
+
+
+def test_a_claimant_that_comes_up_during_the_wait_is_admitted_within_a_probe_timeout() -> None:
+    one = OneNode("n2", "n3")
+    one.hear(Dead(1, "n2", "n3"))
+    one.hear(OneNode.alive("n2", addr=THERE))
+    one.run_until(1.8, answering=["n3"])
+    one.sent.clear()
+    one.run_until(2.35, answering=["n3", "n99"])
+    assert place(one, "n2") == THERE
