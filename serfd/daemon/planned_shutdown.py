@@ -8,6 +8,7 @@ from serfd.base.errors import CommandError, NotStored
 from serfd.config.durations import Seconds
 from serfd.features.agent import FullAgent
 from serfd.features.services.definitions import NODE
+from serfd.features.services.withdrawals import UNDRAINED_SHUTDOWN
 from serfd.system.subprocesses.process import run_process
 
 _ASK_SYSTEMD = ("systemctl", "is-system-running")
@@ -27,9 +28,7 @@ async def announce_if_shutting_down(agent: FullAgent) -> None:
     try:
         # If the disk is full, the maintenance is not stored. It would end with the restart anyway.
         with suppress(NotStored):
-            await agent.registry.set_maintenance(
-                NODE, enable=True, reason="shutdown", until_restart=True
-            )
+            await agent.registry.withdraw(UNDRAINED_SHUTDOWN)
         # An empty change of tags ends when the present ones have been gossiped.
         await agent.update_tags({}, store_first=False)
     except CommandError as error:

@@ -13,7 +13,13 @@ from serfd.features.services.definitions import NODE
 from serfd.features.services.maintenance import Maintenance
 from serfd.features.services.registrations import Registrations
 from serfd.features.services.running_checks import Checks
-from serfd.features.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Scope, Withdrawal
+from serfd.features.services.withdrawals import (
+    UNDRAINED_SHUTDOWN,
+    VERSION_UNKNOWN,
+    WHOLE_NODE,
+    Scope,
+    Withdrawal,
+)
 
 if TYPE_CHECKING:
     from serfd.features.services.checks.rounds import Rounds
@@ -138,8 +144,14 @@ class Returns(Struct, eq=False):
         because some readers select members by that tag. It does not wait for that if the tag would
         keep it from taking a resource: the check of a database may pass only on the member that
         holds it. For the same reason, a node that keeps the tag no longer counts as drained.
+        After an `UNDRAINED_SHUTDOWN`, it waits for no instance, and for no new report.
         """
         maintenance = self._maintenance
+        is_undrained = shutdown.step == UNDRAINED_SHUTDOWN.step
+        if is_undrained:
+            for rounds, check in self.checks_that_must_pass([NODE]):
+                if rounds.is_reported(check):
+                    rounds.recheck(check)  # a report that is still valid now counts
         if self._checks.fault(NODE) or self.expected_providers:
             return
         # An instance that is held until the node knows of any missed deploy will return without a
@@ -156,7 +168,7 @@ class Returns(Struct, eq=False):
         # and would then keep this instance withdrawn for good.
         if not self.may_hold_resources:
             passing &= self._registrations.instances.checks.keys()
-        if is_ready or passing or self.health_tag_users:
+        if is_undrained or is_ready or passing or self.health_tag_users:
             maintenance.split_among_instances(shutdown, failing)
             self._store()
         elif maintenance.is_drained and not maintenance.authors(NODE):

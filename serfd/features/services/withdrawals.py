@@ -98,6 +98,11 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.author != "operator" or self.is_ending
 
 
+UNDRAINED_SHUTDOWN: Final = Withdrawal(author="shutdown", reason="shutdown", step="undrained")
+"""The withdrawal that serfd begins by itself when the machine shuts down. Nobody has asked for it,
+so after the boot it holds back only what would otherwise raise an alert."""
+
+
 def requested(
     scope: Scope, reason: str, *, until_restart: bool, until_gone: bool = False, by: str = ""
 ) -> Withdrawal:
@@ -188,10 +193,11 @@ class WithdrawalSet:
         return [withdrawal for withdrawal in self if self._is_within(withdrawal, scope)]
 
     def is_booting(self) -> bool:
-        """Whether the node has started after a shutdown, and not all its checks have passed yet."""
+        """Whether the node is back from a drained shutdown, and not all checks have passed yet."""
         return any(
             withdrawal.author == "shutdown" and withdrawal.is_ending
             for withdrawal in self.within(WHOLE_NODE)
+            if withdrawal.step != UNDRAINED_SHUTDOWN.step
         )
 
     def add(self, withdrawal: Withdrawal) -> None:

@@ -1,0 +1,50 @@
+"""The maintenance that serfd begins by itself at a shutdown holds back only what fails."""
+
+import pytest
+
+from serfd.features.services.withdrawals import UNDRAINED_SHUTDOWN
+from tests.features.services.test_return_limit import LIMIT, TTL, Host
+
+
+@pytest.fixture
+def host(serf_cluster, tmp_path):
+    return Host(serf_cluster(2, state_dir=tmp_path, return_timeout=f"{LIMIT}s"), tmp_path)
+
+
+def reboot(host):
+    host.registry.withdraw(UNDRAINED_SHUTDOWN)
+    host.restart(away=20)
+    host.cluster.run(5)
+
+
+def test_valid_reports_of_an_instance_and_of_the_member_still_count(host):
+    host.registry.register_check("", {"id": "backup", "ttl": "25h"})
+    host.registry.report("backup")
+    reboot(host)
+    assert host.healths() == {"web": "passing"}
+    assert (host.outages(after=2 * LIMIT), host.tags()) == ({}, ("passing", None))
+
+
+def test_an_instance_that_starts_slowly_pages_nobody_and_holds_back_no_other(host):
+    host.registry.deregister("web")
+    host.registry.register("cache", {"port": 11211})
+    host.registry.register("slow", {"check": {"ttl": "10s"}})
+    host.registry.report("slow")
+    reboot(host)
+    assert host.healths() == {"cache": "passing", "slow": "maint"}
+    assert host.tags() == (None, None)
+    assert not host.cluster.plugin("idle").agent.outages()
+    host.registry.report("slow")
+    host.cluster.run(2)
+    assert host.healths() == {"cache": "passing", "slow": "passing"}
+
+
+@pytest.mark.parametrize("instance", ["standby", ""])
+def test_a_check_that_passes_only_on_the_holder_makes_no_candidate_unfit(host, instance):
+    host.registry.register("standby", TTL)
+    host.registry.report("standby")
+    host.registry.register_check(instance, {"id": "primary", "ttl": "1h"})
+    host.registry.report("primary", "critical", "this is a replica")
+    reboot(host)
+    assert host.registry.maintenance().keys() == {instance}
+    assert not host.registry.is_booting
