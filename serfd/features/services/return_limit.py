@@ -76,6 +76,11 @@ class ReturnLimit:
             is_overdue=any(_key(withdrawal) in self._overdue for withdrawal in of_node)
         )
 
+    def reboot_overdue_at(self) -> float:
+        """Return when the node's withdrawal for a shutdown is overdue, on the reactor's clock."""
+        beginning = self._beginnings.get(_key(Withdrawal(author="shutdown")))
+        return (beginning.at if beginning else self._node.reactor.seconds()) + self.timeout
+
     def is_return_overdue(self, instance: str) -> bool:
         """Whether an instance is withdrawn only until its checks pass, and that is overdue.
 

@@ -98,7 +98,7 @@ class Returns(Struct, eq=False):
         is_node_well = withdrawal.scope == WHOLE_NODE and not self._checks.fault(NODE)
         return self.may_hold_resources and is_back and is_node_well
 
-    def review(self) -> None:
+    def review(self, reboot_overdue_at: float) -> None:
         """End each withdrawal that waits for checks which pass now."""
         for deploy in self._deploys.values():
             if deploy.exited_before:  # a container that the job restarts is judged like a new one
@@ -107,7 +107,7 @@ class Returns(Struct, eq=False):
             # If this is empty, no check can show that the scope works, and the withdrawal stays.
             instances = self.awaited_in(withdrawal.scope, is_deploy=False)
             if withdrawal.author == "shutdown" and withdrawal.scope == WHOLE_NODE:
-                self._review_shutdown(withdrawal)
+                self._review_shutdown(withdrawal, reboot_overdue_at)
             elif instances and not any(map(self.why_not_ready, instances)):
                 self._maintenance.end(withdrawal)
                 self._store()
@@ -135,7 +135,24 @@ class Returns(Struct, eq=False):
     def _instances_in_service(self) -> list[str]:
         return list(filterfalse(self._maintenance.authors, self._registrations.defined.instances))
 
-    def _review_shutdown(self, shutdown: Withdrawal) -> None:
+    def _trust_lasting_reports(self, instances: Iterable[str], overdue_at: float) -> None:
+        """Let those reports from before a reboot count that are still valid at `overdue_at`.
+
+        Their successors may come too late. Any other report is renewed in time, and could expire
+        while its program is still starting.
+        """
+        for instance in instances:
+            # Whoever has asked for maintenance until the restart gets a new report.
+            if any(
+                withdrawal.author == "shutdown" and withdrawal.step != UNDRAINED_SHUTDOWN.step
+                for withdrawal in self._maintenance.withdrawals.covering(instance)
+            ):
+                continue
+            for rounds, check in self._checks.of(instance):
+                if rounds.has_report_valid_at(check, overdue_at):
+                    rounds.recheck(check)
+
+    def _review_shutdown(self, shutdown: Withdrawal, overdue_at: float) -> None:
         """After a reboot, end the whole node's maintenance once the node's own checks pass.
 
         Each instance that still fails gets a withdrawal of its own, and returns when it passes.
@@ -144,14 +161,12 @@ class Returns(Struct, eq=False):
         because some readers select members by that tag. It does not wait for that if the tag would
         keep it from taking a resource: the check of a database may pass only on the member that
         holds it. For the same reason, a node that keeps the tag no longer counts as drained.
-        After an `UNDRAINED_SHUTDOWN`, it waits for no instance, and for no new report.
+        After an `UNDRAINED_SHUTDOWN`, it waits for no instance.
         """
         maintenance = self._maintenance
         is_undrained = shutdown.step == UNDRAINED_SHUTDOWN.step
         if is_undrained:
-            for rounds, check in self.checks_that_must_pass([NODE]):
-                if rounds.is_reported(check):
-                    rounds.recheck(check)  # a report that is still valid now counts
+            self._trust_lasting_reports([NODE, *self._registrations.defined.instances], overdue_at)
         if self._checks.fault(NODE) or self.expected_providers:
             return
         # An instance that is held until the node knows of any missed deploy will return without a

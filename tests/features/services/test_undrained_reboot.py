@@ -3,6 +3,7 @@
 import pytest
 
 from serfd.features.services.withdrawals import UNDRAINED_SHUTDOWN
+from serfd.hooks import Withdrawal
 from tests.features.services.test_return_limit import LIMIT, TTL, Host
 
 
@@ -48,3 +49,35 @@ def test_a_check_that_passes_only_on_the_holder_makes_no_candidate_unfit(host, i
     reboot(host)
     assert host.registry.maintenance().keys() == {instance}
     assert not host.registry.is_booting
+
+
+@pytest.mark.parametrize("instance", ["web", ""])
+def test_a_heartbeat_that_would_expire_while_its_program_starts_does_not_count(host, instance):
+    host.registry.register_check(instance, {"id": "heartbeat", "ttl": "30s"})
+    host.registry.report("heartbeat")
+    reboot(host)
+    host.cluster.run(20)
+    assert host.registry.maintenance().keys() == {instance}
+    assert not host.outages()
+    assert not host.cluster.plugin("idle").agent.outages()
+    host.registry.report("heartbeat")
+    host.cluster.run(2)
+    assert not host.registry.maintenance()
+
+
+def test_a_lasting_report_counts_also_for_a_service_that_waits_to_learn_its_version(host):
+    hold = Withdrawal(author="deploy", service="web", step="held")
+    host.registry.withdraw(hold)
+    reboot(host)
+    host.registry.release(hold)
+    host.cluster.run(2)
+    assert host.healths() == {"web": "passing"}
+
+
+def test_maintenance_that_somebody_has_asked_for_until_the_restart_needs_a_new_report(host):
+    host.registry.set_maintenance("web", enable=True, until_restart=True)
+    reboot(host)
+    assert host.healths() == {"web": "maint"}
+    host.registry.report("web")
+    host.cluster.run(2)
+    assert host.healths() == {"web": "passing"}

@@ -9,10 +9,12 @@ from msgspec.structs import replace
 from plugins.runner.deploys.stability import Stability
 from serfd.features.services.last_provisions import FILE
 from serfd.features.services.returns import PROVIDERS_WAIT
+from serfd.features.services.withdrawals import UNDRAINED_SHUTDOWN
 from serfd.hooks import DrainIncomplete, Withdrawal
 from tests.plugins.containers.mock_engine import SOCKET
 
 WEB = {"serfd.service": "web"}
+DRAINED_SHUTDOWN = Withdrawal(author="shutdown")
 
 
 def crash(host, name, labels=WEB):
@@ -75,10 +77,10 @@ def test_stable_for_passes_over_an_old_crash_but_not_a_new_one(host, engine):
     assert stability.faults() == {"n1": "critical"}
 
 
-def reboot(host, folder):
+def reboot(host, folder, shutdown=DRAINED_SHUTDOWN):
     """Bring serfd back before the engine answers."""
     host.cluster.run(3)
-    host.agent.registry.set_maintenance("", enable=True, until_restart=True)
+    host.agent.registry.withdraw(shutdown)
     host.cluster.stop("n1")
     host.engine.crash()
     host.engine.boots += 1
@@ -141,3 +143,17 @@ def test_a_reboots_maintenance_does_not_wait_for_what_will_never_be_healthy(
     engine.error = errno.ENOENT if containers == "no engine" else 0
     host.cluster.run(PROVIDERS_WAIT if engine.error else 5)
     assert not is_in_maintenance(host)
+
+
+@pytest.mark.slow
+def test_after_an_undrained_reboot_only_the_container_stays_in_maintenance(host, engine, tmp_path):
+    engine.run("web-1", WEB, health="healthy")
+    reboot(host, tmp_path, UNDRAINED_SHUTDOWN)
+    engine.containers["web-1"]["health"] = "starting"
+    engine.end("web-1")
+    engine.error = 0
+    host.cluster.run(40)
+    engine.start("web-1")
+    assert (host.health(after=30), is_in_maintenance(host)) == ({"web-1": "maint"}, False)
+    engine.change("web-1", "health_status", health="healthy")
+    assert host.health(after=3) == {"web-1": "passing"}
