@@ -476,5 +476,5 @@ class Plan:
             "once": True, "once_tags": among, "headers": {"Edit": str(edits["webhook"])},
         }  # fmt: skip
         if not self.has_defaults:
-            webhook |= {"durable": self.durable, "hook_timeout": "10m"}
+            webhook |= {"durable": self.durable, "hook_timeout": "10m", "in_order": False}
         return {"owner": {"things": things}, "runner": {"jobs": jobs}, "webhook": webhook}
