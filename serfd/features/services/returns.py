@@ -14,11 +14,11 @@ from serfd.features.services.maintenance import Maintenance
 from serfd.features.services.registrations import Registrations
 from serfd.features.services.running_checks import Checks
 from serfd.features.services.withdrawals import (
-    UNDRAINED_SHUTDOWN,
     VERSION_UNKNOWN,
     WHOLE_NODE,
     Scope,
     Withdrawal,
+    is_undrained,
 )
 
 if TYPE_CHECKING:
@@ -103,11 +103,14 @@ class Returns(Struct, eq=False):
         for deploy in self._deploys.values():
             if deploy.exited_before:  # a container that the job restarts is judged like a new one
                 deploy.exited_before.intersection_update(self._exited())
-        for withdrawal in self._maintenance.ending():
+        ending = self._maintenance.ending()
+        if any(is_undrained(withdrawal) for withdrawal in ending):
+            self._trust_lasting_reports(reboot_overdue_at)
+        for withdrawal in ending:
             # If this is empty, no check can show that the scope works, and the withdrawal stays.
             instances = self.awaited_in(withdrawal.scope, is_deploy=False)
             if withdrawal.author == "shutdown" and withdrawal.scope == WHOLE_NODE:
-                self._review_shutdown(withdrawal, reboot_overdue_at)
+                self._review_shutdown(withdrawal)
             elif instances and not any(map(self.why_not_ready, instances)):
                 self._maintenance.end(withdrawal)
                 self._store()
@@ -135,24 +138,27 @@ class Returns(Struct, eq=False):
     def _instances_in_service(self) -> list[str]:
         return list(filterfalse(self._maintenance.authors, self._registrations.defined.instances))
 
-    def _trust_lasting_reports(self, instances: Iterable[str], overdue_at: float) -> None:
+    def _is_withdrawn_until_restart(self, instance: str) -> bool:
+        """Whether somebody has asked for that, for this instance or the whole node."""
+        covering = self._maintenance.withdrawals.covering
+        return any(
+            withdrawal.author == "shutdown" and not is_undrained(withdrawal)
+            for withdrawal in covering(instance) + covering(NODE)
+        )
+
+    def _trust_lasting_reports(self, overdue_at: float) -> None:
         """Let those reports from before a reboot count that are still valid at `overdue_at`.
 
         Their successors may come too late. Any other report is renewed in time, and could expire
         while its program is still starting.
         """
-        for instance in instances:
-            # Whoever has asked for maintenance until the restart gets a new report.
-            if any(
-                withdrawal.author == "shutdown" and withdrawal.step != UNDRAINED_SHUTDOWN.step
-                for withdrawal in self._maintenance.withdrawals.covering(instance)
-            ):
-                continue
+        instances = [NODE, *self._registrations.defined.instances]
+        for instance in filterfalse(self._is_withdrawn_until_restart, instances):
             for rounds, check in self._checks.of(instance):
                 if rounds.has_report_valid_at(check, overdue_at):
                     rounds.recheck(check)
 
-    def _review_shutdown(self, shutdown: Withdrawal, overdue_at: float) -> None:
+    def _review_shutdown(self, shutdown: Withdrawal) -> None:
         """After a reboot, end the whole node's maintenance once the node's own checks pass.
 
         Each instance that still fails gets a withdrawal of its own, and returns when it passes.
@@ -164,9 +170,6 @@ class Returns(Struct, eq=False):
         After an `UNDRAINED_SHUTDOWN`, it waits for no instance.
         """
         maintenance = self._maintenance
-        is_undrained = shutdown.step == UNDRAINED_SHUTDOWN.step
-        if is_undrained:
-            self._trust_lasting_reports([NODE, *self._registrations.defined.instances], overdue_at)
         if self._checks.fault(NODE) or self.expected_providers:
             return
         # An instance that is held until the node knows of any missed deploy will return without a
@@ -183,7 +186,9 @@ class Returns(Struct, eq=False):
         # and would then keep this instance withdrawn for good.
         if not self.may_hold_resources:
             passing &= self._registrations.instances.checks.keys()
-        if is_undrained or is_ready or passing or self.health_tag_users:
+        if is_undrained(shutdown):
+            failing = list(filterfalse(self._is_withdrawn_until_restart, failing))
+        if is_undrained(shutdown) or is_ready or passing or self.health_tag_users:
             maintenance.split_among_instances(shutdown, failing)
             self._store()
         elif maintenance.is_drained and not maintenance.authors(NODE):

@@ -103,6 +103,11 @@ UNDRAINED_SHUTDOWN: Final = Withdrawal(author="shutdown", reason="shutdown", ste
 so after the boot it holds back only what would otherwise raise an alert."""
 
 
+def is_undrained(withdrawal: Withdrawal) -> bool:
+    """Whether this is an `UNDRAINED_SHUTDOWN`, or an instance's part of one."""
+    return withdrawal.step == UNDRAINED_SHUTDOWN.step
+
+
 def requested(
     scope: Scope, reason: str, *, until_restart: bool, until_gone: bool = False, by: str = ""
 ) -> Withdrawal:
@@ -197,7 +202,7 @@ class WithdrawalSet:
         return any(
             withdrawal.author == "shutdown" and withdrawal.is_ending
             for withdrawal in self.within(WHOLE_NODE)
-            if withdrawal.step != UNDRAINED_SHUTDOWN.step
+            if not is_undrained(withdrawal)
         )
 
     def add(self, withdrawal: Withdrawal) -> None:

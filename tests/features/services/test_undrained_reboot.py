@@ -81,3 +81,15 @@ def test_maintenance_that_somebody_has_asked_for_until_the_restart_needs_a_new_r
     host.registry.report("web")
     host.cluster.run(2)
     assert host.healths() == {"web": "passing"}
+
+
+@pytest.mark.parametrize(("is_drained", "health"), [(False, "passing"), (True, "maint")])
+def test_a_lasting_report_outlives_a_restart_while_its_program_starts(host, is_drained, health):
+    host.registry.register_check("web", {"id": "heartbeat", "ttl": "10s"})
+    host.registry.report("heartbeat")
+    reboot(host)
+    (host.reboot if is_drained else host.restart)()
+    host.cluster.run(3)
+    host.registry.report("heartbeat")
+    host.cluster.run(2)
+    assert host.healths() == {"web": health}
