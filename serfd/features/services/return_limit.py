@@ -17,7 +17,12 @@ from serfd.events import Service
 from serfd.features.services.definitions import NODE
 from serfd.features.services.maintenance import Maintenance
 from serfd.features.services.returns import Returns
-from serfd.features.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Withdrawal
+from serfd.features.services.withdrawals import (
+    VERSION_UNKNOWN,
+    WHOLE_NODE,
+    Withdrawal,
+    is_undrained,
+)
 from serfd.system.timer import Timer
 
 
@@ -77,8 +82,10 @@ class ReturnLimit:
         )
 
     def reboot_overdue_at(self) -> float:
-        """Return when the node's withdrawal for a shutdown is overdue, on the reactor's clock."""
-        beginning = self._beginnings.get(_key(Withdrawal(author="shutdown")))
+        """Return when the return from an undrained reboot is overdue, on the reactor's clock."""
+        # The node's withdrawal comes first. After it has ended, its parts keep its beginning.
+        undrained = next(filter(is_undrained, self._maintenance.withdrawals), None)
+        beginning = self._beginnings.get(_key(undrained)) if undrained else None
         return (beginning.at if beginning else self._node.reactor.seconds()) + self.timeout
 
     def is_return_overdue(self, instance: str) -> bool:

@@ -19,6 +19,7 @@ from serfd.features.services.withdrawals import (
     Scope,
     Withdrawal,
     is_undrained,
+    is_until_restart,
 )
 
 if TYPE_CHECKING:
@@ -104,7 +105,7 @@ class Returns(Struct, eq=False):
             if deploy.exited_before:  # a container that the job restarts is judged like a new one
                 deploy.exited_before.intersection_update(self._exited())
         ending = self._maintenance.ending()
-        if any(is_undrained(withdrawal) for withdrawal in ending):
+        if any(map(is_undrained, ending)):
             self._trust_lasting_reports(reboot_overdue_at)
         for withdrawal in ending:
             # If this is empty, no check can show that the scope works, and the withdrawal stays.
@@ -138,22 +139,17 @@ class Returns(Struct, eq=False):
     def _instances_in_service(self) -> list[str]:
         return list(filterfalse(self._maintenance.authors, self._registrations.defined.instances))
 
-    def _is_withdrawn_until_restart(self, instance: str) -> bool:
-        """Whether somebody has asked for that, for this instance or the whole node."""
-        covering = self._maintenance.withdrawals.covering
-        return any(
-            withdrawal.author == "shutdown" and not is_undrained(withdrawal)
-            for withdrawal in covering(instance) + covering(NODE)
-        )
-
     def _trust_lasting_reports(self, overdue_at: float) -> None:
         """Let those reports from before a reboot count that are still valid at `overdue_at`.
 
         Their successors may come too late. Any other report is renewed in time, and could expire
-        while its program is still starting.
+        while its program is still starting. Maintenance that somebody has asked for needs new ones.
         """
-        instances = [NODE, *self._registrations.defined.instances]
-        for instance in filterfalse(self._is_withdrawn_until_restart, instances):
+        covering = self._maintenance.withdrawals.covering
+        for instance in (NODE, *self._registrations.defined.instances):
+            withdrawals = covering(instance) + covering(NODE)
+            if any(map(is_until_restart, withdrawals)) or not any(map(is_undrained, withdrawals)):
+                continue
             for rounds, check in self._checks.of(instance):
                 if rounds.has_report_valid_at(check, overdue_at):
                     rounds.recheck(check)
@@ -187,7 +183,9 @@ class Returns(Struct, eq=False):
         if not self.may_hold_resources:
             passing &= self._registrations.instances.checks.keys()
         if is_undrained(shutdown):
-            failing = list(filterfalse(self._is_withdrawn_until_restart, failing))
+            # An instance's part would replace the withdrawal that somebody has asked for.
+            asked = filter(is_until_restart, maintenance.withdrawals)
+            failing = sorted(set(failing) - {withdrawal.instance for withdrawal in asked})
         if is_undrained(shutdown) or is_ready or passing or self.health_tag_users:
             maintenance.split_among_instances(shutdown, failing)
             self._store()

@@ -108,6 +108,11 @@ def is_undrained(withdrawal: Withdrawal) -> bool:
     return withdrawal.step == UNDRAINED_SHUTDOWN.step
 
 
+def is_until_restart(withdrawal: Withdrawal) -> bool:
+    """Whether somebody, such as serfd-drain, has asked for this withdrawal until the restart."""
+    return withdrawal.author == "shutdown" and not is_undrained(withdrawal)
+
+
 def requested(
     scope: Scope, reason: str, *, until_restart: bool, until_gone: bool = False, by: str = ""
 ) -> Withdrawal:
@@ -200,9 +205,8 @@ class WithdrawalSet:
     def is_booting(self) -> bool:
         """Whether the node is back from a drained shutdown, and not all checks have passed yet."""
         return any(
-            withdrawal.author == "shutdown" and withdrawal.is_ending
+            is_until_restart(withdrawal) and withdrawal.is_ending
             for withdrawal in self.within(WHOLE_NODE)
-            if not is_undrained(withdrawal)
         )
 
     def add(self, withdrawal: Withdrawal) -> None:

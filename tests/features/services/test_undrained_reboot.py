@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.features.services.withdrawals import UNDRAINED_SHUTDOWN
-from serfd.hooks import Withdrawal
+from serfd.hooks import ProvidedInstance, Withdrawal
 from tests.features.services.test_return_limit import LIMIT, TTL, Host
 
 
@@ -93,3 +93,45 @@ def test_a_lasting_report_outlives_a_restart_while_its_program_starts(host, is_d
     host.registry.report("heartbeat")
     host.cluster.run(2)
     assert host.healths() == {"web": health}
+
+
+@pytest.mark.parametrize("author", ["operator", "deploy"])
+def test_an_instance_that_has_not_returned_changes_no_later_return_of_another(host, author):
+    host.registry.register("slow", {"check": {"ttl": "10s"}})
+    reboot(host)
+    host.registry.report("web", "critical")
+    host.registry.register_check("web", {"id": "backup", "ttl": "25h"})
+    host.registry.report("backup")
+    host.registry.withdraw(Withdrawal(author=author, service="web"))
+    host.registry.end_maintenance_when_passing("web")
+    host.restart()
+    host.cluster.run(3)
+    host.registry.report("service:web")
+    host.cluster.run(2)
+    assert host.healths()["web"] == "maint"
+
+
+def test_a_restart_does_not_move_the_time_until_which_a_report_must_last(host):
+    host.registry.register_check("web", {"id": "long", "ttl": f"{LIMIT}s"})
+    host.registry.register_check("web", {"id": "heartbeat", "ttl": "10s"})
+    host.registry.report("long")
+    host.registry.report("heartbeat")
+    reboot(host)
+    host.cluster.run(15)
+    host.restart()
+    host.registry.report("heartbeat")
+    host.cluster.run(5)
+    assert host.healths() == {"web": "passing"}
+
+
+def test_an_exited_instance_pages_nobody_when_the_rest_of_its_service_returns(host):
+    host.registry.register("api-1", {"name": "api", **TTL})
+    host.registry.set_maintenance("api", enable=True, until_restart=True)
+    host.registry.register_check("", {"id": "booted", "ttl": "10s"})
+    reboot(host)
+    exited = ProvidedInstance({"name": "api"}, "critical", "exited", has_ended=True)
+    host.registry.provide("idle", {"api-2": exited})
+    for check in ("booted", "api-1"):
+        host.registry.report(check)
+        host.cluster.run(2)
+    assert host.healths() == {"api-1": "passing", "api-2": "maint", "web": "passing"}
