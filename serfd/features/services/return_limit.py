@@ -83,10 +83,10 @@ class ReturnLimit:
 
     def reboot_overdue_at(self) -> float:
         """Return when the return from an undrained reboot is overdue, on the reactor's clock."""
-        # The node's withdrawal comes first. After it has ended, its parts keep its beginning.
-        undrained = next(filter(is_undrained, self._maintenance.withdrawals), None)
-        beginning = self._beginnings.get(_key(undrained)) if undrained else None
-        return (beginning.at if beginning else self._node.reactor.seconds()) + self.timeout
+        # The latest reboot counts: an instance that has not returned keeps an earlier beginning.
+        keys = map(_key, filter(is_undrained, self._maintenance.withdrawals))
+        beginnings = [self._beginnings[key].at for key in keys if key in self._beginnings]
+        return max(beginnings, default=self._node.reactor.seconds()) + self.timeout
 
     def is_return_overdue(self, instance: str) -> bool:
         """Whether an instance is withdrawn only until its checks pass, and that is overdue.

@@ -135,3 +135,20 @@ def test_an_exited_instance_pages_nobody_when_the_rest_of_its_service_returns(ho
         host.registry.report(check)
         host.cluster.run(2)
     assert host.healths() == {"api-1": "passing", "api-2": "maint", "web": "passing"}
+
+
+@pytest.mark.parametrize("standby", ["db", "zk"])
+def test_an_instance_left_from_an_earlier_reboot_lets_no_heartbeat_count(host, standby):
+    host.registry.register(standby, TTL)
+    host.registry.report(standby, "critical", "this is a replica")
+    reboot(host)
+    host.cluster.run(2 * LIMIT)
+    host.registry.register_check("web", {"id": "heartbeat", "ttl": "30s"})
+    host.registry.report("heartbeat")
+    reboot(host)
+    host.registry.report(standby, "critical", "this is a replica")
+    host.cluster.run(15)
+    assert host.healths()["web"] == "maint"
+    host.registry.report("heartbeat")
+    host.cluster.run(2)
+    assert host.healths()["web"] == "passing"
