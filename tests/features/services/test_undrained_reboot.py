@@ -4,7 +4,7 @@ import pytest
 
 from serfd.features.services.withdrawals import UNDRAINED_SHUTDOWN
 from serfd.hooks import ProvidedInstance, Withdrawal
-from tests.features.services.test_return_limit import LIMIT, TTL, Host
+from tests.features.services.rebooting_host import LIMIT, TTL, Host
 
 
 @pytest.fixture
