@@ -151,7 +151,7 @@ class Returns(Struct, eq=False):
             if any(map(is_until_restart, withdrawals)) or not any(map(is_undrained, withdrawals)):
                 continue
             for rounds, check in self._checks.of(instance):
-                if rounds.has_report_valid_at(check, overdue_at):
+                if rounds._has_report_valid_at(check, overdue_at):
                     rounds.recheck(check)
 
     def _review_shutdown(self, shutdown: Withdrawal) -> None:

@@ -149,7 +149,7 @@ class Rounds:
         """Whether there is a check of this name whose program reports its status itself."""
         return name in self._plans and self._plans[name].check.ttl not in (None, inf)
 
-    def has_report_valid_at(self, name: str, time: float) -> bool:
+    def _has_report_valid_at(self, name: str, time: float) -> bool:
         """Whether a check has a report that does not expire before `time`."""
         report = self._reports.latest.get(name) if self.is_reported(name) else None
         return report is not None and report.received_at + self._report_valid_for(name) >= time
