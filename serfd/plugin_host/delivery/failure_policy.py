@@ -6,7 +6,7 @@ timer or plugin of its own.
 | what has failed | what follows |
 |---|---|
 | `start`, or the plugin's process | a new start after `BACKOFF` |
-| 3 events in a row | the plugin is failing, and each further event waits for `BACKOFF` |
+| 3 events in a row | the plugin is failing, and gets no event during `BACKOFF` |
 | 3 queries in a row | the plugin is failing, and gets no query during `BACKOFF` |
 | 3 calls of one hook in a row | that hook's error is listed, however well the others work |
 | an event | it is repeated after `BACKOFF`, at most `event_retries` times |
@@ -70,6 +70,7 @@ class FailurePolicy:
         self._why_down = ""
         self.postponed_until = 0.0
         """The time at which an event that has failed, or was postponed, is delivered again."""
+        self._backoff_ends_at = 0.0
         self.queried_again_at = 0.0
         """The time until which the plugin gets no queries."""
         self.has_failures = False
@@ -95,8 +96,15 @@ class FailurePolicy:
         return self._why_down
 
     def backoff(self, now: float, *, is_stopping: bool) -> float:
-        """Return how long the next event waits. A stopping plugin waits only for a repeat."""
-        return max(0.0 if is_stopping else self._event_streak.backoff, self.postponed_until - now)
+        """Return how long the next event still waits. A stopping plugin waits only for a repeat.
+
+        A pause runs from the failure. So it does not begin again for an event that has waited for
+        something else since, such as the disk.
+        """
+        due = self.postponed_until
+        if self._event_streak.backoff and not is_stopping:
+            due = max(due, self._backoff_ends_at)
+        return max(0.0, due - now)
 
     # Starts.
 
@@ -142,6 +150,10 @@ class FailurePolicy:
         # or, with the option `once`, turns out not to need a call on this member.
         self._event_streak.length = 0
 
+    def cut_backoff_short(self) -> None:
+        """End the present backoff. The plugin is still failing, so the next one is longer."""
+        self._backoff_ends_at = 0.0
+
     def event_failed(
         self, hook: str, result: HookResult, error: str, now: float, *, repeats_cut_off: bool = True
     ) -> bool:
@@ -159,6 +171,7 @@ class FailurePolicy:
         # A crash counts towards the backoff between events only when its event is given up.
         # `event_retries` does not apply to crashes, which have had their own repeats.
         self._count(self._event_streak, result)
+        self._backoff_ends_at = now + self._event_streak.backoff
         if not is_repeated_crash and self._retries_of_oldest < self._event_retries:
             self._retries_of_oldest += 1
             self.postponed_until = now + BACKOFF.pause(self._retries_of_oldest)

@@ -130,6 +130,7 @@ class OnceDeliveries(Deliveries):
         if is_due and self._turned_away_at < inf:
             self._policy.postponed_until = 0.0
         if self._timer.is_set:
+            self._policy.cut_backoff_short()
             self._timer.set_within(max(0.0, self._policy.postponed_until - self._clock.seconds()))
 
     def drop_skipped(self) -> None:

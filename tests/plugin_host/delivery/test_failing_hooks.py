@@ -1,6 +1,7 @@
 """A hook that keeps failing is a problem of its own, and each hook call is logged at DEBUG."""
 
 import logging
+from itertools import pairwise
 
 import pytest
 
@@ -38,6 +39,58 @@ def test_the_success_of_another_hook_does_not_hide_the_failures(serf_cluster, ow
     pager.is_broken = False
     cluster.fail("n3")
     assert not [each for each in cluster.problems() if each.kind == "plugin"]
+
+
+class Orders:
+    def __init__(self, agent):
+        self.clock = agent.reactor
+        self.called_at = {}
+
+    @hookimpl
+    def user_event(self, event):
+        self.called_at[event.name] = self.clock.seconds()
+        if event.name != "good":
+            raise OSError("the database is down")
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+@pytest.mark.parametrize("table", [{}, {"durable": True}, {"durable": False}], ids=str)
+def test_a_plugin_that_fails_for_ten_events_gets_the_eleventh(serf_cluster, own_process, table):
+    cluster = serf_cluster(1)
+    orders = cluster.load(Orders, own_process=own_process, **table)
+    names = [*"0123456789", "good"]
+    with cluster.errors_allowed():
+        for name in names:
+            cluster.simulation.user_event("n1", name, b"", coalesce=False)
+        cluster.run(200)
+    assert list(orders.called_at) == names
+    pauses = [round(then - first) for first, then in pairwise(orders.called_at.values())]
+    assert pauses == [0, 0, 1, 2, 4, 8, 16, 32, 60, 60]
+    assert cluster.stats().state == "running"
+
+
+def test_events_that_come_while_the_disk_syncs_begin_no_new_pause(serf_cluster):
+    cluster = serf_cluster(1)
+    orders = cluster.load(Orders)
+    cluster._hosts["n1"].daemon.machine.latency = lambda: 0.04
+    with cluster.errors_allowed():
+        for number in range(200):
+            name = str(number) if number < 4 else "good"
+            cluster.simulation.user_event("n1", name, b"", coalesce=False)
+            cluster.run(0.03)
+    assert orders.called_at["3"] - orders.called_at["2"] < 1.5
+    assert "good" in orders.called_at
+
+
+def test_an_event_that_comes_after_the_pause_does_not_wait(serf_cluster):
+    cluster = serf_cluster(1)
+    orders = cluster.load(Orders)
+    with cluster.errors_allowed():
+        cluster.user_event("bad", times=6)
+    cluster.run(8)
+    sent_at = cluster.now
+    cluster.user_event("good")
+    assert orders.called_at["good"] - sent_at < 1
 
 
 @pytest.mark.parametrize("own_process", [False, True])
