@@ -38,6 +38,10 @@ class Journals:
     def __post_init__(self) -> None:
         self.mailboxes: dict[str, DurableMailbox] = {}
         self._failures: dict[str, FailureRows] = {}
+        # If a kill left an event only in the snapshot, the node would refuse its replay.
+        snapshot = self._agent.event_intake.snapshot_file
+        if snapshot is not None:
+            snapshot.earlier_writes = self.storing
 
     def open(self, plugin: LoadedPlugin, book: Logbook) -> Mailbox:
         """Return a plugin's mailbox, and list what earlier daemons have left and may not run.

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from twisted.internet.defer import Deferred, DeferredLock, succeed
+from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
 
 from serfd.base.metrics import Metrics
 from serfd.base.problems import ProblemSlot
@@ -61,6 +61,8 @@ class SnapshotFile:
         self._is_sync_failing = False
         self.fault_changed: Callable[..., None] = lambda **_: None
         """Is told whether the file `is_failing`, before those who wait for a write go on."""
+        self.earlier_writes: Callable[[], Iterable[Deferred[str]]] = tuple
+        """Returns the writes of other files that must end before the lines so far are written."""
         self._flush_timer = Timer(reactor, self._appender.write_soon)
         self.problem = ProblemSlot()
         """Holds a problem from a failed write until everything has been written."""
@@ -178,6 +180,7 @@ class SnapshotFile:
             batch, self._unwritten = self._unwritten, bytearray()
             has_lines = bool(batch)
             sync = self._must_sync
+            await gatherResults(self.earlier_writes())
 
             def append() -> bool:
                 is_gone = self._file.is_gone()
@@ -244,6 +247,7 @@ class SnapshotFile:
         """Let the copy be the file; without a copy, write the file in place. Raises OSError."""
         content = bytes(replacement)
         included = len(self._unwritten)
+        await gatherResults(self.earlier_writes())
         await self._in_thread(
             partial(
                 self._file.replace_by, copy_descriptor, content, copied_size, sync=self._must_sync
