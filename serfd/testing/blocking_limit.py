@@ -17,7 +17,7 @@ LOOK_INTERVAL = 0.1
 """Real seconds between two looks at the stack."""
 
 _STEP = HookCaller._run_timed.__code__
-_SIMULATED_WAITS = (VirtualThreads.run.__code__, VirtualMachine.run_program.__code__)
+_SIMULATED_WAITS = (VirtualThreads.work.__code__, VirtualMachine.run_program.__code__)
 """These block only in the simulation."""
 
 

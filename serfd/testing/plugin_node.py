@@ -76,8 +76,7 @@ class PluginNode:
             self._wait.coroutine(self.daemon.stop())
         finally:
             self._nodes.simulation.stop(self.name)
-            _ = self.daemon.close()
-            self.end()
+            self._close()
 
     def end(self) -> None:
         """Release the daemon, whose process has ended."""
@@ -141,6 +140,12 @@ class PluginNode:
         except ValueError:
             return None
         return str(self._tables.get(name, {}).get("plugin", name))
+
+    def _close(self) -> None:
+        try:
+            self._wait.deferred(self.daemon.close())
+        finally:
+            self.end()
 
     def _reload(self, tables: Tables) -> None:
         change = self._wait.coroutine(self.daemon.prepare_reload(self._with(tables)))

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import NoReturn
 from weakref import WeakSet
 
+from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.base import DelayedCall
 from twisted.internet.interfaces import IDelayedCall, IReactorTime, IResolutionReceiver
@@ -47,14 +48,16 @@ class VirtualReactor:
         return self
 
     def resolveHostName(self, receiver: IResolutionReceiver, host: str) -> None:
-        """Resolve a node's name to its address; an IP address resolves to itself."""
-        process = self._cluster.processes.get(host)
-        address = process.address.host if process is not None else host
-        if ":" in address:
-            receiver.addressResolved(IPv6Address("TCP", address, 0))
-        elif address.replace(".", "").isdecimal():
-            receiver.addressResolved(IPv4Address("TCP", address, 0))
-        receiver.resolutionComplete()
+        """Resolve an IP address to itself; a name takes a later iteration, as a thread would."""
+        if isIPAddress(host) or isIPv6Address(host):
+            _report_addresses(receiver, [host])
+        else:
+            UnheldClock(self).callLater(0, _report_addresses, receiver, self.addresses_of(host))
+
+    def addresses_of(self, name: str) -> list[str]:
+        """Return the IP addresses for a name, which is unknown unless it is a node's."""
+        process = self._cluster.processes.get(name)
+        return [] if process is None else [process.address.host]
 
     def hold(self) -> None:
         """Delay all calls that become due until `release`."""
@@ -117,3 +120,10 @@ class UnheldClock:
         call = self._reactor.callLater(delay, callable, *args)
         self._reactor._never_held.add(call)
         return call
+
+
+def _report_addresses(receiver: IResolutionReceiver, addresses: Sequence[str]) -> None:
+    for address in addresses:
+        kind = IPv6Address if isIPv6Address(address) else IPv4Address
+        receiver.addressResolved(kind("TCP", address, 0))
+    receiver.resolutionComplete()

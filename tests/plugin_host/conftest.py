@@ -3,6 +3,7 @@
 import sys
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -22,10 +23,13 @@ from serfd.events import (
     UserEvent,
 )
 from serfd.plugin_host import loader
+from serfd.plugin_host.durable.journal import FILE, SqliteJournal
+from serfd.plugin_host.durable.syncer import Syncer
 from serfd.plugin_host.host import PluginHost
 from serfd.plugin_host.interpreter.guest_loop import GuestLoop
 from serfd.plugin_host.loader import LoadedPlugin, Loader
 from serfd.sim.cluster import Cluster
+from serfd.system.storage.writer import eagerly
 from serfd.testing.virtual_child import VirtualChild
 from serfd.testing.virtual_machine import VirtualAgent, VirtualMachine
 
@@ -39,15 +43,30 @@ from serfd.hooks import Agent, Member, Meta, Seconds, Struct, hookimpl
 RESPONSE_MAX = 100
 
 
+class ClockMachine(VirtualMachine):
+    """Its reactor is a `Clock`, which the test moves while the cluster stands still."""
+
+    def __init__(self, cluster: Cluster, clock: Clock) -> None:
+        super().__init__(cluster, cluster.processes["n1"])
+        self.reactor = clock
+
+    def call_soon(self, function, *args) -> None:
+        self.reactor.callLater(0, function, *args)
+
+    def end(self) -> None:
+        self.driver.stop()
+        self.threads.end()
+
+
 class ObservedAgent(VirtualAgent):
     """The daemon's agent on n1 of a simulated cluster, n0 to n3, in which no time passes.
 
     The test publishes the events, and plugins note what they see in `seen`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock) -> None:
         cluster = Cluster(4, seed=1)
-        self.machine = VirtualMachine(cluster, cluster.processes["n1"])
+        self.machine = ClockMachine(cluster, clock)
         super().__init__(self.machine, cluster.config, shut_down=lambda: None)
         self.seen: list[Any] = []
         self.gates: dict[str, Deferred[Any]] = {}
@@ -100,7 +119,7 @@ class Plugins:
         self.folder = folder
         self._agent = agent
         self.bundled = folder / "bundled"
-        self.state_dir = ""
+        self.state_dir = str(folder / "state")
         self.own = folder / "own"
         self.bundled.mkdir()
         self.own.mkdir()
@@ -191,8 +210,8 @@ def forget_plugins() -> Iterator[None]:
 
 
 @pytest.fixture
-def agent() -> Iterator[ObservedAgent]:
-    agent = ObservedAgent()
+def agent(clock: Clock) -> Iterator[ObservedAgent]:
+    agent = ObservedAgent(clock)
     yield agent
     agent.machine.end()
 
@@ -207,7 +226,8 @@ def plugins(tmp_path: Path, agent: ObservedAgent, request) -> Plugins:
     def spawn(name, root, ended):
         local = {each: getattr(agent, each) for each in ("seen", "gate", "gates", "block")}
         runtime = request.getfixturevalue("host").runtime
-        return VirtualChild(runtime._replace(loop=GuestLoop(runtime.clock)), local, root, ended)
+        runtime = runtime._replace(loop=GuestLoop(runtime.clock))
+        return VirtualChild(runtime, local, root, ended, agent.machine.call_soon)
 
     return Plugins(tmp_path, agent, spawn)
 
@@ -226,5 +246,19 @@ def both_modes(request, monkeypatch):
 
 
 @pytest.fixture
-def host(agent: ObservedAgent, clock: Clock) -> PluginHost:
-    return PluginHost(agent, clock, hook_timeout=Seconds(30), seconds=lambda: agent.time)
+def host(agent: ObservedAgent, clock: Clock) -> Iterator[PluginHost]:
+    """A host that stores and syncs its plugins' events, as that of a daemon does."""
+
+    def open_journal(plugin: LoadedPlugin) -> SqliteJournal:
+        path = plugin.agent.state_dir / FILE
+        journal = SqliteJournal(path, clock, eagerly(agent.in_thread), is_required=plugin.durable)
+        journal.changed = syncer.sync_soon
+        journal.synced = syncer.synced
+        journals.callback(journal.abandon)
+        return journal
+
+    syncer = Syncer(None, clock, agent.in_thread)
+    with ExitStack() as journals:
+        yield PluginHost(
+            agent, clock, hook_timeout=Seconds(30), seconds=lambda: agent.time, journal=open_journal
+        )

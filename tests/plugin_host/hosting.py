@@ -44,8 +44,14 @@ def start(
     """Load and start plugins; return them, and what the start has fired with (see `outcome`)."""
     loaded = plugins.load(*names, tables=tables)
     host.attach(loaded)
-    done = outcome(host.start())
-    return loaded, done
+    return loaded, awaited(host, host.start())
+
+
+def awaited(host: PluginHost, deferred: Deferred[None]) -> list[object]:
+    """Return the `outcome`, after the threads and the plugins' processes have answered."""
+    fired = outcome(deferred)
+    host.runtime.clock.advance(0)
+    return fired
 
 
 def outcome(deferred: Deferred[None]) -> list[object]:

@@ -4,7 +4,9 @@ import logging
 
 import pytest
 
+from serfd.plugin_host.durable.syncer import SYNC_WITHIN
 from serfd.plugin_host.hook_calls import ERROR_MAX
+from serfd.system.storage.open_files import LOOK_INTERVAL
 from tests.plugin_host.hosting import ANSWER, TROUBLE, start, stats, turns
 
 pytestmark = pytest.mark.usefixtures("both_modes")
@@ -79,7 +81,9 @@ def test_a_hook_that_hangs_is_cancelled_after_hook_timeout_and_logged(
     clock.pump([0, 30])
     assert agent.seen == ["cancelled n2", "cancelled n3"]
     assert (stats(host, "bad").errors, stats(host, "bad").timeouts) == (0, 2)
-    assert clock.getDelayedCalls() == []
+    clock.advance(SYNC_WITHIN)
+    (journal_look,) = clock.getDelayedCalls()  # for as long as it has failed events
+    assert journal_look.getTime() <= clock.seconds() + LOOK_INTERVAL
 
 
 @pytest.mark.parametrize(

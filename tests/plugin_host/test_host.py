@@ -14,6 +14,7 @@ from tests.plugin_host.hosting import (
     RECORDER,
     TROUBLE,
     WAITS,
+    awaited,
     outcome,
     start,
     stats,
@@ -30,7 +31,7 @@ def test_plugins_start_in_the_order_of_the_configuration_and_stop_in_reverse(age
     assert started == [None]
     assert agent.seen == ["b start", "a start", "c start"]
     agent.seen.clear()
-    assert outcome(host.stop()) == [None]
+    assert awaited(host, host.stop()) == [None]
     assert agent.seen == ["c stop", "a stop", "b stop"]
     assert not agent.is_listened_to
 
@@ -44,7 +45,7 @@ def test_tryfirst_and_trylast_change_the_order_of_starts_and_stops(agent, host, 
     start(host, plugins, "late", "a", "d", "early")
     assert agent.seen == ["early start", "a start", "d start", "late start"]
     agent.seen.clear()
-    host.stop()
+    awaited(host, host.stop())
     assert agent.seen == ["early stop", "d stop", "a stop", "late stop"]
 
 
@@ -89,7 +90,7 @@ def test_a_failing_plugin_does_not_affect_the_others(trouble, agent, clock, host
     clock.pump([30.0, 0, 30.0, 0])
     assert stats(host, "bad").calls == 2
     assert stats(host, "bad").waiting == 0
-    assert outcome(host.stop()) == [None]
+    assert awaited(host, host.stop()) == [None]
 
 
 def test_a_plugin_that_did_not_start_is_replaced_by_the_next_reload(agent, host, plugins):
@@ -104,7 +105,7 @@ def test_a_plugin_that_did_not_start_is_replaced_by_the_next_reload(agent, host,
     )
     start(host, plugins, "flaky")
     assert stats(host, "flaky").state == "failing"
-    assert outcome(host.reload(plugins.load("flaky", held=host.kept()))) == [None]
+    assert awaited(host, host.reload(plugins.load("flaky", held=host.kept()))) == [None]
     assert stats(host, "flaky").state == "running"
     assert agent.seen == ["try", "try"]
 
@@ -144,7 +145,7 @@ def test_stop_takes_at_most_hook_timeout(agent, clock, host, plugins, caplog):
     agent.happen("n3")
     turns(clock)
     agent.seen.clear()
-    stopped = outcome(host.stop())
+    stopped = awaited(host, host.stop())
     clock.advance(14.9)
     assert agent.seen == []
     clock.advance(0.1)
@@ -159,7 +160,7 @@ def test_stop_takes_at_most_hook_timeout(agent, clock, host, plugins, caplog):
     assert {each.state for each in host.stats()} == {"stopped"}
     assert agent.metrics.gauges["plugin.waiting.bad"] == 0
     assert clock.getDelayedCalls() == []
-    assert outcome(host.stop()) == [None]
+    assert awaited(host, host.stop()) == [None]
 
 
 def test_a_reload_replaces_only_what_changed(agent, host, plugins):
@@ -182,7 +183,7 @@ def test_a_reload_replaces_only_what_changed(agent, host, plugins):
     write_recorders(plugins, "added")
     loaded = plugins.load("same", "edited", "added", held=host.kept(), set={"level": 2})
     assert agent.seen == []
-    assert outcome(host.reload(loaded)) == [None]
+    assert awaited(host, host.reload(loaded)) == [None]
     assert agent.seen == [
         "set 1 stop", "removed stop", "edited stop", "new start", "added start", "set 2 start",
     ]  # fmt: skip
@@ -195,7 +196,7 @@ def test_a_reload_replaces_only_what_changed(agent, host, plugins):
     agent.seen.clear()
     again = plugins.load("same", "edited", "added", held=host.kept(), set={"level": 2})
     assert again == loaded
-    assert outcome(host.reload(again)) == [None]
+    assert awaited(host, host.reload(again)) == [None]
     assert agent.seen == []
 
 
@@ -205,7 +206,7 @@ def test_a_replaced_plugin_is_freed_before_the_next_event(agent, clock, host, pl
     agent.happen("n2")
     turns(clock)
     plugins.write("edited", RECORDER.format(name="new"))
-    assert outcome(host.reload(plugins.load("edited", held=host.kept()))) == [None]
+    assert awaited(host, host.reload(plugins.load("edited", held=host.kept()))) == [None]
     turns(clock)
     gc.collect()
     assert old() is None
@@ -227,7 +228,7 @@ def test_a_reload_loses_no_event(agent, clock, host, plugins):
     turns(clock)
     agent.happen("n3")
     plugins.write("a", source.replace("{}", "new"))
-    reloaded = outcome(host.reload(plugins.load("a", held=host.kept())))
+    reloaded = awaited(host, host.reload(plugins.load("a", held=host.kept())))
     agent.happen("n4")
     turns(clock)
     assert agent.seen == []
@@ -247,10 +248,10 @@ def test_reloads_wait_for_each_other_and_a_stop_ends_them(agent, clock, host, pl
     plugins.write("a", "@hookimpl\nasync def stop(self): await Deferred()")
     write_recorders(plugins, "b", "c")
     start(host, plugins, "a")
-    first = outcome(host.reload(plugins.load("b")))
-    second = outcome(host.reload(plugins.load("c")))
+    first = awaited(host, host.reload(plugins.load("b")))
+    second = awaited(host, host.reload(plugins.load("c")))
     assert agent.seen == []
-    stopped = outcome(host.stop())
+    stopped = awaited(host, host.stop())
     assert (first, second, stopped) == ([], [], [])
     clock.advance(30)
     assert (first, second, stopped) == ([None], [None], [None])
@@ -371,6 +372,7 @@ def test_after_a_slow_plugin_the_next_one_has_the_rest_of_the_time(agent, clock,
     turns(clock)
     clock.advance(9)
     agent.gate("load").callback(None)
+    turns(clock)
     clock.advance(0.9)
     assert stats(host, "b").timeouts == 0
     clock.advance(0.1)
@@ -463,7 +465,7 @@ def test_a_stop_waits_for_queries_under_way_and_asks_no_further_plugin(agent, cl
     agent.query_happens("two")
     agent.query_happens("three", deadline=100.0)
     turns(clock)
-    stopped = outcome(host.stop())
+    stopped = awaited(host, host.stop())
     agent.gate("one").callback(b"1")
     agent.gate("two").callback(None)
     assert agent.responses == [(one, b"1")]
@@ -479,7 +481,7 @@ def test_a_query_in_the_turn_of_the_stop_is_not_passed_on(agent, clock, host, pl
     plugins.write("a", ANSWER.format(name="a", answer="'x'"))
     start(host, plugins, "a")
     agent.query_happens("load")
-    assert outcome(host.stop()) == [None]
+    assert awaited(host, host.stop()) == [None]
     turns(clock)
     assert agent.seen == []
 
@@ -489,7 +491,7 @@ def test_after_a_reload_the_new_plugins_are_asked_in_their_new_order(agent, cloc
         plugins.write(name, ANSWER.format(name=name, answer=None))
     start(host, plugins, "a", "b")
     plugins.write("a", ANSWER.format(name="new a", answer=None))
-    assert outcome(host.reload(plugins.load("b", "a", held=host.kept()))) == [None]
+    assert awaited(host, host.reload(plugins.load("b", "a", held=host.kept()))) == [None]
     agent.query_happens("load")
     turns(clock)
     assert agent.seen == ["b load", "new a load"]

@@ -166,6 +166,7 @@ def test_invalid_handlers_in_the_table_are_an_error_even_beside_event_handlers(p
 
 def test_a_durable_plugin_needs_a_state_dir(plugins):
     plugins.write("a", "@hookimpl\ndef start(self): ...")
+    plugins.state_dir = ""
     with pytest.raises(ConfigError, match=r"'durable' in \[plugins.a\] needs .* set state_dir"):
         plugins.load(a={"durable": True})
     plugins.state_dir = "/var/lib/serfd"

@@ -66,6 +66,7 @@ class Client:
 def ask(plugin, path: str, method: str = "GET") -> tuple[int, dict[str, str], str]:
     client = Client(plugin.server)
     client.send(f"{method} {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+    plugin._agent.reactor._cluster.pass_time(0)  # a thread writes the metrics
     return client.answer()
 
 
@@ -360,10 +361,11 @@ def test_the_query_string_is_ignored(plugin):
     assert ask(plugin, "/ready?verbose=1&name[]=x")[0] == 200
 
 
-def test_a_connection_can_be_used_for_several_requests(plugin):
+def test_a_connection_can_be_used_for_several_requests(cluster, plugin):
     client = Client(plugin.server)
     for path in (b"/health", b"/ready", b"/none", b"/metrics"):
         client.send(b"GET " + path + b" HTTP/1.1\r\n\r\n")
+        cluster.run(0)
         status, headers, body = client.answer()
         assert (status, len(body.encode())) == (
             404 if path == b"/none" else 200, int(headers["Content-Length"]),

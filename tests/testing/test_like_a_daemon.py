@@ -70,9 +70,17 @@ def test_a_failed_call_that_is_awaited_late_is_no_error(serf_cluster):
     assert cluster.stats().errors == 0
 
 
-def test_the_result_of_a_program_is_there_at_once(serf_cluster):
-    plugin = serf_cluster(1).load(Caller)
-    assert plugin.agent.run(["echo", "hello"]).result.stdout == b"hello\n"
+@pytest.mark.parametrize("own_process", [True, False])
+@pytest.mark.parametrize(
+    "begin", [lambda agent: agent.run(["true"]), lambda agent: agent.in_thread(int, "7")]
+)
+def test_a_program_or_thread_answers_later_but_takes_no_time(serf_cluster, begin, own_process):
+    cluster = serf_cluster(1)
+    results = []
+    begin(cluster.load(Caller, own_process=own_process).agent).addCallback(results.append)
+    assert results == []
+    cluster.run(0)
+    assert len(results) == 1
 
 
 def test_a_second_file_of_one_name_is_refused(serf_cluster, tmp_path):

@@ -201,9 +201,20 @@ def test_after_the_end_nothing_is_called_and_waiting_commands_fail(
 # Threads and programs
 
 
-def test_a_thread_has_finished_when_in_thread_returns(daemon: VirtualDaemon) -> None:
-    assert result_of(daemon.agent.in_thread(int, "7")) == 7
-    assert isinstance(result_of(daemon.agent.in_thread(int, "x")), ValueError)
+def later_result_of(cluster: Cluster, deferred: Deferred[Any]) -> Any:
+    assert not deferred.called
+    cluster.pass_time(0)
+    return result_of(deferred)
+
+
+def test_a_thread_answers_in_a_later_iteration(cluster: Cluster, daemon: VirtualDaemon) -> None:
+    assert later_result_of(cluster, daemon.agent.in_thread(int, "7")) == 7
+    assert isinstance(later_result_of(cluster, daemon.agent.in_thread(int, "x")), ValueError)
+
+
+def test_a_thread_answers_while_the_reactor_is_held(cluster, daemon) -> None:
+    daemon.reactor.hold()
+    assert later_result_of(cluster, daemon.agent.in_thread(int, "7")) == 7
 
 
 def run(
@@ -217,13 +228,13 @@ def test_a_program_really_runs_and_virtual_time_stands_still(
 ) -> None:
     started_at = cluster.now
     program = "import sys; print(sys.stdin.read()[::-1]); sys.exit(3)"
-    done = result_of(run(daemon, [sys.executable, "-c", program], stdin=b"abc"))
+    done = later_result_of(cluster, run(daemon, [sys.executable, "-c", program], stdin=b"abc"))
     assert (done.status, done.stdout, done.stderr, done.timed_out) == (3, b"cba\n", b"", False)
     assert cluster.now == started_at
 
 
-def test_the_timeout_of_a_program_is_in_real_time(daemon: VirtualDaemon) -> None:
-    done = result_of(run(daemon, ["sleep", "600"], timeout=0.1))
+def test_the_timeout_of_a_program_is_in_real_time(cluster: Cluster, daemon: VirtualDaemon) -> None:
+    done = later_result_of(cluster, run(daemon, ["sleep", "600"], timeout=0.1))
     assert done.timed_out
     assert done.status < 0
     assert done.seconds < 60

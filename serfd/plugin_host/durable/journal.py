@@ -184,8 +184,8 @@ class SqliteJournal(Journal):
 
     def abandon(self) -> None:
         """Close the file as the end of the process would: without the changes that wait."""
-        self._behind.clear()
-        _ = self.close()
+        self._is_closed = True
+        self._file.close()
 
     def _keep(self, changes: Entries) -> None:
         """Add changes to those still to be written; removing an unwritten event cancels both."""

@@ -215,5 +215,6 @@ def test_a_stop_waits_for_the_tags_file(cluster, agent, tmp_path):
     stopped = agent._agent.stop()
     assert not stopped.called
     disk.recover()
+    cluster.run(0)
     outcome(stopped)
     assert load_tags(str(tmp_path / "tags"))["step"] == "2"

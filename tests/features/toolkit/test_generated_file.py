@@ -370,6 +370,7 @@ def test_a_file_that_fails_its_check_is_removed_and_the_old_one_stays(
     one.programs.one().done.callback(result)
     one.settle("n2")
     one.programs.one().done.callback(exited())
+    one.cluster.run(0)
     assert one.content == "n1\nn2\n"
     assert one.programs.one().argv == list(RELOAD)
 
@@ -409,6 +410,7 @@ def test_what_a_reload_does_to_the_file_stays_but_what_others_do_is_undone(edit,
     one.start()
     edit(one.target)
     one.programs.one().done.callback(exited())
+    one.cluster.run(0)
     edited = one.content
     one.cluster.update_tags("n1", tag="not in the file")
     one.cluster.run(100)
@@ -417,6 +419,7 @@ def test_what_a_reload_does_to_the_file_stays_but_what_others_do_is_undone(edit,
     one.cluster.run(31)
     assert one.content == "n1\n"
     one.programs.one().done.callback(exited())
+    one.cluster.run(0)
     # This reload has left the file alone, so the same edit is now another program's.
     edit(one.target)
     one.cluster.run(31)
@@ -476,9 +479,11 @@ def test_a_failed_reload_is_retried_even_if_the_next_file_fails_its_check(genera
     one = generated(check=CHECK, reload=RELOAD)
     one.start()
     one.programs.one().done.callback(exited())
+    one.cluster.run(0)
     one.programs.one().done.callback(exited(1))
     one.settle("n2")
     one.programs.one().done.callback(exited(1))  # the check
+    one.cluster.run(0)
     assert one.programs.one().argv == list(RELOAD)
 
 
@@ -518,6 +523,7 @@ def test_a_command_as_a_string_runs_in_a_shell_with_the_path_quoted(serf_cluster
     assert check.argv[:2] == ["/bin/sh", "-c"]
     assert check.argv[2].startswith(f"test -s '{folder}/.file.conf.")
     check.done.callback(exited())
+    one.cluster.run(0)
     assert one.programs.one().argv == ["/bin/sh", "-c", "kill -HUP $(cat pid)"]
 
 
@@ -639,6 +645,7 @@ def test_a_file_changed_by_others_during_the_check_is_rendered_again(generated):
     one.start()
     one.target.write_text("new\n")
     one.programs.one().done.callback(exited())
+    one.cluster.run(0)
     assert (one.content, one.others) == ("new\n", set())
     one.cluster.run(5)
     one.programs.one().done.callback(exited())

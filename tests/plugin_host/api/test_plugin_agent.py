@@ -40,12 +40,13 @@ def test_all_figures_can_be_read_and_the_process_is_measured(cluster: Any, agent
 
 
 def test_a_program_gets_the_daemons_environment_without_the_variables_of_systemd(
-    agent: Agent, monkeypatch: pytest.MonkeyPatch
+    cluster: Any, agent: Agent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def printed(**options: Any) -> bytes:
         results: list[Any] = []
         script = 'printf %s "$HOME,$VERSION,$NOTIFY_SOCKET,$PATH"'
         _ = agent.run(["sh", "-c", script], **options).addBoth(results.append)
+        cluster.run(0)
         return results[0].stdout.removesuffix(os.environb[b"PATH"])
 
     monkeypatch.setenv("NOTIFY_SOCKET", "@nobody-listens")

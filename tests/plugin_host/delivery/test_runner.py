@@ -6,7 +6,8 @@ import pytest
 
 from serfd.agent.mailbox import MAILBOX_SIZE
 from serfd.events import MemberEventKind
-from tests.plugin_host.hosting import outcome, start, stats, turns, write_recorders
+from serfd.plugin_host.durable.syncer import SYNC_WITHIN
+from tests.plugin_host.hosting import awaited, start, stats, turns, write_recorders
 
 pytestmark = pytest.mark.usefixtures("both_modes")
 
@@ -222,7 +223,7 @@ def test_new_settings_come_between_two_events(agent, clock, host, plugins):
     turns(clock)
     new = plugins.load(held=host.kept(), set={"level": 2})
     assert new[0].plugin is old[0].plugin
-    reloaded = outcome(host.reload(new))
+    reloaded = awaited(host, host.reload(new))
     turns(clock)
     assert reloaded == []
     agent.gates["e1"].callback(None)
@@ -256,7 +257,7 @@ def test_a_plugin_that_did_not_take_its_settings_is_failing_until_it_is_replaced
 
     def reload(level):
         loaded = plugins.load(held=host.kept(), set={"level": level})
-        reloaded = outcome(host.reload(loaded))
+        reloaded = awaited(host, host.reload(loaded))
         turns(clock)
         assert reloaded == [None]
         agent.user_event_happens()
@@ -309,7 +310,7 @@ def test_timers_run_like_hooks_and_end_with_the_plugin(agent, clock, host, plugi
     assert stats(host, "a").errors == 1
     clock.pump([1.0] * 10)
     assert agent.seen[2:] == ["look", "look"]
-    assert outcome(host.stop()) == [None]
+    assert awaited(host, host.stop()) == [None]
     assert clock.getDelayedCalls() == []
 
 
@@ -347,7 +348,7 @@ def test_a_plugin_whose_start_fails_is_shown_as_failing_and_started_again_while_
     turns(clock)
     assert agent.seen[3:] == ["bad ['n2', 'n3']"]
     assert stats(host, "bad").state == "running"
-    host.stop()
+    awaited(host, host.stop())
     assert agent.seen[4:] == ["good stop", "bad stop"]
     assert stats(host, "bad").state == "stopped"
     assert clock.getDelayedCalls() == []
@@ -379,9 +380,8 @@ def test_user_events_and_membership_events_come_in_one_order(agent, clock, host,
 
 
 def test_a_durable_plugin_gets_no_event_after_its_time_to_drain_is_over(
-    agent, clock, host, plugins, tmp_path
+    agent, clock, host, plugins
 ):
-    plugins.state_dir = str(tmp_path)
     plugins.write(
         "slow",
         """
@@ -397,7 +397,7 @@ def test_a_durable_plugin_gets_no_event_after_its_time_to_drain_is_over(
     agent.user_event_happens("e1")
     agent.user_event_happens("e2")
     turns(clock)
-    stopped = outcome(host.stop())
+    stopped = awaited(host, host.stop())
     clock.advance(15)
     turns(clock)
     assert agent.seen == ["e1"]
@@ -422,7 +422,7 @@ def test_a_reload_does_not_wait_for_a_start_that_fails(agent, clock, host, plugi
         """,
     )
     start(host, plugins, set={"level": 1})
-    reloaded = outcome(host.reload(plugins.load(held=host.kept(), set={"level": 2})))
+    reloaded = awaited(host, host.reload(plugins.load(held=host.kept(), set={"level": 2})))
     assert reloaded == []
     clock.advance(30)
     assert stats(host, "set").state == "failing"
@@ -448,7 +448,7 @@ def test_a_plugin_that_stops_while_it_starts_still_gets_waiting_events(agent, cl
     )
     start(host, plugins, "slow")
     agent.user_event_happens("e1")
-    stopped = outcome(host.stop())
+    stopped = awaited(host, host.stop())
     agent.gate("start").callback(None)
     turns(clock)
     assert agent.seen == ["e1", "stop"]
@@ -469,10 +469,14 @@ def test_a_plugin_whose_start_fails_while_it_stops_is_not_started_again(
     )
     start(host, plugins, "slow")
     agent.user_event_happens("e1")
-    stopped = outcome(host.stop())
+    stopped = awaited(host, host.stop())
+    caplog.set_level(logging.INFO)
     agent.gate("start").errback(ValueError())
+    turns(clock)
     assert stopped == [None]
-    assert "plugin slow: stopping, 1 waiting events are dropped" in caplog.text
+    assert "plugin slow: stopping, 1 waiting events are kept" in caplog.text
+    clock.advance(SYNC_WITHIN)
+    assert (stats(host, "slow").calls, agent.seen) == (1, [])
     assert clock.getDelayedCalls() == []
 
 
@@ -493,8 +497,8 @@ def test_settings_that_a_stopping_plugin_cannot_take_delay_no_reload(agent, cloc
     start(host, plugins, set={"level": 1})
     agent.user_event_happens("e1")
     turns(clock)
-    reloaded = outcome(host.reload(plugins.load(held=host.kept(), set={"level": 2})))
-    stopped = outcome(host.stop())
+    reloaded = awaited(host, host.reload(plugins.load(held=host.kept(), set={"level": 2})))
+    stopped = awaited(host, host.stop())
     clock.advance(15)
     turns(clock)
     assert (reloaded, stopped, agent.seen) == ([None], [None], [])

@@ -1,15 +1,18 @@
 """With default settings, an event starts at most once, in order, and ends or is listed."""
 
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from serfd.agent import last_run
+from serfd.testing.virtual_machine import VirtualThreads
 from tests.plugin_host.durable.default_stories import DefaultStory
 from tests.plugin_host.stories.host_fleet import HostFleet
 from tests.plugin_host.stories.record import Setup
 
-FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3, 4, 11, 85, 1291)]
+FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3, 4, 11, 74, 85, 1291)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(12, 72)]
 
 
@@ -33,7 +36,7 @@ def test_a_lone_host_runs_its_waiting_events_again_once_its_disk_has_room():
     assert [call.has_worked for call in waiting.calls] == [True]
 
 
-@pytest.mark.parametrize("killed_after", [0.01, 0.05, 0.15])
+@pytest.mark.parametrize("killed_after", [0.03, 0.05, 0.15])
 def test_a_member_that_is_killed_right_after_its_first_join_runs_what_it_misses(killed_after):
     with HostFleet(Setup(size=2, once=False, durable=False), seed=1) as fleet:
         fleet.add()
@@ -45,6 +48,24 @@ def test_a_member_that_is_killed_right_after_its_first_join_runs_what_it_misses(
         missed = fleet.send("n1", "job", coalesces=False)
         fleet.run(10)
     assert sorted(call.life.member for call in missed.calls) == ["n1", "n2", "n3"]
+
+
+def test_an_event_that_a_kill_keeps_out_of_a_lagging_journal_is_replayed(monkeypatch):
+    def journal_lags(threads, pool, function, /, *args):
+        if "eagerly" in getattr(function, "__qualname__", ""):
+            return Deferred()
+        return run(threads, pool, function, *args)
+
+    run = VirtualThreads.run
+    with HostFleet(Setup(size=2, once=False, durable=False), seed=1) as fleet:
+        with monkeypatch.context() as patch:
+            threads = fleet._daemons["n1"].machine.threads
+            patch.setattr(threads, "run", partial(journal_lags, threads))
+            event = fleet.send("n2", "job", coalesces=False)
+            fleet.run(2)
+            fleet.kill("n1", down_for=1)
+        fleet.run(20)
+    assert sorted(call.life.member for call in event.calls) == ["n1", "n2"]
 
 
 def test_a_new_daemon_syncs_the_event_that_a_killed_one_has_just_stored():

@@ -1,13 +1,9 @@
 """An event whose hook is cancelled by a reload or a stop is passed on, kept or counted."""
 
 import pytest
-from twisted.internet.defer import execute
 
-from serfd.config.durations import Seconds
-from serfd.plugin_host.durable.journal import SqliteJournal
-from serfd.plugin_host.host import PluginHost
-from tests.plugin_host.durable.journals import QUICK
-from tests.plugin_host.hosting import outcome, start, stats, turns
+from tests.plugin_host.durable.journals import QUICK, kept_in
+from tests.plugin_host.hosting import awaited, start, stats, turns
 
 pytestmark = pytest.mark.usefixtures("both_modes")
 
@@ -16,35 +12,23 @@ NAMES = ["e1", "e2", "e3"]
 
 
 @pytest.fixture
-def host(agent, clock, tmp_path):
-    def journal(plugin):
-        return SqliteJournal(tmp_path / "mailbox.sqlite", clock, execute)
-
-    return PluginHost(agent, clock, hook_timeout=Seconds(30), journal=journal)
-
-
-@pytest.fixture
-def replace_slow(agent, clock, host, plugins, tmp_path):
+def replace_slow(agent, clock, host, plugins):
     """Begin a reload while the old plugin hangs in the first of three events."""
 
     def replace_slow(was_durable, is_durable):
-        plugins.state_dir = str(tmp_path)
         plugins.write("a", SLOW)
         start(host, plugins, a={"durable": was_durable})
         for name in NAMES:
             agent.user_event_happens(name)
         turns(clock)
         plugins.write("a", QUICK)
-        return outcome(host.reload(plugins.load(held=host.kept(), a={"durable": is_durable})))
+        return awaited(host, host.reload(plugins.load(held=host.kept(), a={"durable": is_durable})))
 
     return replace_slow
 
 
-def stored(tmp_path, clock):
-    journal = SqliteJournal(tmp_path / "mailbox.sqlite", clock, execute)
-    names = [event.name for event in journal.load().values()]
-    journal.close()
-    return names
+def stored(tmp_path):
+    return [event.name for event in kept_in(tmp_path / "state/a/mailbox.sqlite")]
 
 
 @pytest.mark.parametrize("was_durable", [False, True])
@@ -57,9 +41,9 @@ def test_the_successor_gets_the_event_first_only_if_the_old_plugin_was_durable(
     turns(clock)
     expected = NAMES if was_durable else NAMES[1:]
     assert (reloaded, agent.seen, stats(host, "a").lost) == ([None], expected, 0)
-    host.stop()
+    awaited(host, host.stop())
     turns(clock)
-    assert stored(tmp_path, clock) == []
+    assert stored(tmp_path) == []
 
 
 @pytest.mark.parametrize("was_durable", [False, True])
@@ -68,13 +52,13 @@ def test_after_a_stop_during_the_reload_it_is_kept_or_counted(
     replace_slow, agent, clock, host, tmp_path, was_durable, is_durable
 ):
     replace_slow(was_durable, is_durable)
-    stopped = outcome(host.stop())
+    stopped = awaited(host, host.stop())
     clock.advance(15)
     turns(clock)
     assert (stopped, agent.seen) == ([None], [])
     waiting = NAMES if was_durable else NAMES[1:]
     expected = (waiting, 0) if is_durable else ([], len(waiting))
-    assert (stored(tmp_path, clock), stats(host, "a").lost) == expected
+    assert (stored(tmp_path), stats(host, "a").lost) == expected
 
 
 def test_without_a_successor_it_is_counted(agent, clock, host, plugins):

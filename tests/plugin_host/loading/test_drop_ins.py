@@ -6,11 +6,12 @@ import threading
 from collections import Counter
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from serfd.base.errors import ConfigError
 from serfd.config.load import load as load_config
 from serfd.config.settings import Config
-from serfd.plugin_host.loader import Loader, prepare_all, without_waiting
+from serfd.plugin_host.loader import Loader, prepare_all
 from serfd.plugin_host.loading import drop_ins
 from tests.systemd.units import documented
 
@@ -231,7 +232,9 @@ def test_a_reload_examines_each_file_once_and_in_a_thread(folder, agent, monkeyp
 
     monkeypatch.setattr(os, "lstat", counted)
     config = Config(drop_in_dir=str(folder.path), own_process=False)
-    assert len(without_waiting(Loader(config, agent).load_again())) == 1
+    loading = Deferred.fromCoroutine(Loader(config, agent).load_again())
+    agent.reactor.advance(0)
+    assert len(loading.result) == 1
     assert (examined.keys() >= set(files), set(examined.values())) == (True, {1})
     assert threading.current_thread() not in threads
 

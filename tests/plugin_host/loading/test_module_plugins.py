@@ -12,7 +12,7 @@ from serfd.hooks import Agent, Query, Struct, hookimpl
 from serfd.plugin_host.host import PluginHost
 from serfd.testing import SerfCluster
 from tests.plugin_host.conftest import Install, ObservedAgent, Plugins
-from tests.plugin_host.hosting import outcome, start, stats, turns
+from tests.plugin_host.hosting import awaited, start, stats, turns
 
 pytestmark = pytest.mark.usefixtures("both_modes")
 
@@ -136,11 +136,11 @@ def test_a_reload_of_one_table_leaves_the_others_of_its_module_alone(
     first, _ = start(host, plugins, one=one, two={"plugin": "notes", "level": 2})
     agent.seen.clear()
     loaded = plugins.load(held=host.kept(), one=one, two={"plugin": "notes", "level": 3})
-    assert outcome(host.reload(loaded)) == [None]
+    assert awaited(host, host.reload(loaded)) == [None]
     assert agent.seen == [("two", "stop", 2), ("two", "start", 3)]
     assert (loaded[0] is first[0], loaded[1] is first[1]) == (True, False)
     # `two` is gone: the module stays for `one`.
-    assert outcome(host.reload(plugins.load(held=host.kept(), one=one))) == [None]
+    assert awaited(host, host.reload(plugins.load(held=host.kept(), one=one))) == [None]
     module = loaded[0].module
     assert module is not None
     assert sys.modules[module.__name__] is module
@@ -159,7 +159,7 @@ def test_a_module_with_the_hook_reload_takes_new_settings(
             one={"plugin": "notes", "level": level},
             two={"plugin": "notes", "level": 1},
         )
-        reloaded = outcome(host.reload(loaded))
+        reloaded = awaited(host, host.reload(loaded))
         turns(clock)
         assert reloaded == [None]
 
@@ -196,7 +196,7 @@ def test_a_hook_gets_the_old_settings_until_the_event_under_way_has_ended(
     for name in ("e1", "e2"):
         agent.user_event_happens(name)
     turns(clock)
-    reloaded = outcome(host.reload(plugins.load(held=host.kept(), a={"level": 2})))
+    reloaded = awaited(host, host.reload(plugins.load(held=host.kept(), a={"level": 2})))
     agent.query_happens()
     turns(clock)
     agent.gate("e1").callback(None)
@@ -217,7 +217,7 @@ def test_new_code_replaces_the_module(
     (old,), _ = start(host, plugins, "notes")
     plugins.write_module("notes", NOTES.replace('"start"', '"new start"'))
     (new,) = plugins.load("notes", held=host.kept())
-    assert outcome(host.reload([new])) == [None]
+    assert awaited(host, host.reload([new])) == [None]
     assert agent.seen == [("notes", "start", 1), ("notes", "stop", 1), ("notes", "new start", 1)]
     assert old.module is not None
     assert new.module is not None
@@ -246,7 +246,7 @@ def test_timers_of_a_module_get_arguments_and_end_with_the_plugin(
     assert agent.seen == [(2, "later"), (1, "every"), (1, "every")]
     assert stats(host, "beat").errors == 1
     assert "plugin beat: beat() failed" in caplog.text
-    assert outcome(host.stop()) == [None]
+    assert awaited(host, host.stop()) == [None]
     assert clock.getDelayedCalls() == []
 
 
@@ -340,7 +340,7 @@ def test_an_entry_point_may_name_a_module_with_hooks(
     start(host, plugins, a={"level": 3}, two={"plugin": "a", "level": 4})
     assert agent.seen == [("a", "start", 3), ("two", "start", 4)]
     loaded = plugins.load(held=host.kept(), a={"level": 5}, two={"plugin": "a", "level": 4})
-    assert outcome(host.reload(loaded)) == [None]
+    assert awaited(host, host.reload(loaded)) == [None]
     assert agent.seen[2:] == [("a", "stop", 3), ("a", "start", 5)]
 
 

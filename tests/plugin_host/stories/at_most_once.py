@@ -32,7 +32,8 @@ def misordered_calls(record):
 def vanished_events(record):
     """A member owes the events that it has accepted, and those that its peers keep for it.
 
-    That excepts a full disk, and a power cut within a second of the event's arrival.
+    That excepts a full disk, and within a second of the event's arrival a power cut, or a kill
+    while the disk lags.
     """
     for last in (life for life in record.lives if life.ended == inf):
         lives = [life for life in record.lives if life.member == last.member]
@@ -72,7 +73,8 @@ def needless_listings(record):
 
 
 def _is_unsynced(life, event):
-    return life.has_lost_power and life.ended - life.accepted[event] <= SYNC_WITHIN
+    is_recent = life.ended - life.accepted[event] <= SYNC_WITHIN
+    return is_recent and (life.has_lost_power or life.has_lost_writes)
 
 
 def _is_missed(record, lives, event):

@@ -27,9 +27,9 @@ from serfd.sim.cluster import Cluster
 from serfd.testing.plugin_files import PluginFiles
 from serfd.testing.virtual_child import as_built
 from serfd.testing.virtual_daemon import JoinOnce, VirtualDaemon
-from serfd.testing.virtual_machine import VirtualMachine
 from tests.plugin_host.dead_letters.operating import session_on
 from tests.plugin_host.stories.hooks import PLUGIN, Hooks
+from tests.plugin_host.stories.machine import StoryMachine, without_blocking
 from tests.plugin_host.stories.record import (
     EVERYBODY,
     Cut,
@@ -100,6 +100,7 @@ class Fleet(ExitStack):
         logger.addHandler(handler)
         self.callback(logger.removeHandler, handler)
         self._observe_superseded()
+        self.enter_context(without_blocking())
         self.sim = Cluster(
             setup.size, seed, config=self._config("n1"), first=1, snapshots=setup.has_snapshots
         )
@@ -198,12 +199,15 @@ class Fleet(ExitStack):
             if leaves:
                 await daemon.leave()
             await daemon.stop(lambda: deferLater(daemon.reactor, 0.05))
-            self.sim.after(0, end)
+            self.sim.after(0, close)
+
+        def close():
+            if self._daemons.get(member) is daemon:
+                self.sim.stop(member)
+                self._close(member).addCallback(lambda _: self.sim.after(0, end))
 
         def end():
             if self._daemons.get(member) is daemon:
-                self.sim.stop(member)
-                self._close(member)
                 self._end(member, down_for)
 
         self.record.note(member, "LEAVES" if leaves else "STOPS")
@@ -214,6 +218,7 @@ class Fleet(ExitStack):
     def kill(self, member, *, down_for=None):
         self.record.note(member, "IS KILLED")
         self._lives[member].is_killed = True
+        self._lives[member].has_lost_writes = self._daemons[member].machine.threads.held_up > 0
         self.sim.kill(member)
         self._end(member, down_for)
 
@@ -319,13 +324,13 @@ class Fleet(ExitStack):
         self._begin(run())
 
     def _machine(self, process):
-        return VirtualMachine(self.sim, process)
+        return StoryMachine(self.sim, process, slow_share=self.setup.slow_share)
 
     def _joining(self, agent):
         return Joining(agent, self)
 
     def _close(self, member):
-        self._daemons[member].close()
+        return self._daemons[member].close()
 
     def _end(self, member, down_for=None):
         self.record.note(member, "has ended")

@@ -3,15 +3,15 @@
 from collections import Counter
 from math import inf
 
-from twisted.internet.defer import execute
+from twisted.internet.defer import gatherResults
 
 from serfd.config.load import load
 from serfd.protocol.effects import WriteSnapshot
 from serfd.system.storage.snapshot_file import SnapshotFile
-from serfd.testing.virtual_machine import VirtualMachine
 from tests.plugin_host.stories.disk import Disk, Syncs
 from tests.plugin_host.stories.fleet import Fleet, Joining
 from tests.plugin_host.stories.hooks import PLUGIN
+from tests.plugin_host.stories.machine import StoryMachine
 from tests.plugin_host.stories.record import FullDisk
 
 
@@ -78,13 +78,11 @@ class HostFleet(Fleet):
             super()._run_daemon(member)
 
     def _machine(self, process):
-        def run(_pool, function, /, *args, **kwargs):  # a real thread would only take longer
-            with disk.in_use():
-                return execute(function, *args, **kwargs)
-
-        machine, disk = VirtualMachine(self.sim, process), self._disks[process.key]
+        disk = self._disks[process.key]
+        machine = StoryMachine(
+            self.sim, process, slow_share=self.setup.slow_share, disk_in_use=disk.in_use
+        )
         machine.boot_id = self._lives[process.key].boot = f"boot {self._boots[process.key]}"
-        machine.threads.run = run
         return machine
 
     def _joining(self, agent):
@@ -114,9 +112,7 @@ class HostFleet(Fleet):
         take, node.take_effects = node.take_effects, take_effects
 
     def _close(self, member):
-        with self._disks[member].in_use():
-            self._snapshots[member].close()
-            super()._close(member)
+        return gatherResults([self._snapshots[member].close(), super()._close(member)])
 
     def _end(self, member, down_for=None):
         life, disk = self._lives[member], self._disks[member]

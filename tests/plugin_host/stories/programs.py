@@ -9,7 +9,7 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred, fail
 
 from serfd.system.subprocesses.process import ProcessResult
-from serfd.testing.virtual_machine import VirtualMachine
+from tests.plugin_host.stories.machine import StoryMachine
 from tests.plugin_host.stories.record import Event, Life
 
 FIRST_PID = 2**22 + 1
@@ -49,11 +49,11 @@ class Program:
         return self.began <= moment < self.ended
 
 
-class ScriptMachine(VirtualMachine):
+class ScriptMachine(StoryMachine):
     """Runs the programs of one daemon. Their pid files are real."""
 
     def __init__(self, fleet, process, life):
-        super().__init__(fleet.sim, process)
+        super().__init__(fleet.sim, process, slow_share=fleet.setup.slow_share)
         self._fleet, self._life = fleet, life
 
     def run_program(self, argv, *, stdin, timeout, pid_file, wrap=None, **_):
@@ -118,4 +118,4 @@ def program_ends(fleet, program, status):
         output = b"output-%d" % program.event.number
         seconds = program.ended - program.began
         result = ProcessResult(status, b"", output, program.is_signalled, seconds)
-        fleet.agent(program.life.member).reactor.callLater(0, program.result.callback, result)
+        fleet.machine(program.life.member).call_soon(program.result.callback, result)

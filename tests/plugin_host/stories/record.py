@@ -22,6 +22,8 @@ class Setup(NamedTuple):
     rejoins_after_leave: bool = True
     joining: str = "start_join"
     """`start_join`, `retry_join`, or `replay`, which is the latter with `replay_on_join`."""
+    slow_share: float = 0.0
+    """The share of the threads' work that a busy disk holds up."""
 
 
 class Choice(NamedTuple):
@@ -81,6 +83,8 @@ class Life:
     stopping_at: float = inf
     ended: float = inf
     is_killed: bool = False
+    has_lost_writes: bool = False
+    """Whether it was killed while a busy disk held up its work."""
     has_left: bool = False
     has_lost_power: bool = False
     boot: str = ""

@@ -57,6 +57,7 @@ class Story:
             has_snapshots=rng.random() < 0.8,
             rejoins_after_leave=rng.random() < 0.6,
             joining=rng.choice(["start_join", "retry_join", "replay"]),
+            slow_share=Random(f"{seed} disk").choice([0, 0, 0.05, 0.3]),
         )
 
     def play(self):

@@ -470,7 +470,7 @@ class SiteMachine(VirtualMachine):
         self._host = host = site.hosts[process.key]
         self.reactor = TickingReactor(site, process.key)
         self.driver = QuietDriver(site, process)
-        self.threads = _NoThreads(site, host)
+        self.threads = _NoThreads(self, site, host)
         self.log_suffix = f".{process.key}"
         if host.engine is not None:
             host.engine.attach(self.reactor)
@@ -485,13 +485,14 @@ class SiteMachine(VirtualMachine):
 class _NoThreads(VirtualThreads):
     """Calls functions directly, which saves time, and passes posts to the site's receivers."""
 
-    def __init__(self, site, host):
-        super().__init__()
+    def __init__(self, machine, site, host):
+        super().__init__(machine)
         self._site, self._host = site, host
 
-    def run(self, pool, function, /, *args, **kwargs):
+    def work(self, call):
+        function = call.func
         if not isinstance(getattr(function, "__self__", None), HttpPost):
-            return execute(function, *args, **kwargs)
+            return execute(call)
         if self._host.faults["receiver"] or self._host.faults["network"]:
             return succeed(HttpReply("ConnectionRefusedError(111, 'Connection refused')"))
         if function.__name__ == "reach":
@@ -500,6 +501,6 @@ class _NoThreads(VirtualThreads):
         if address == FEED and site.feed.stops:
             return succeed(HttpReply("status 503", 503))
         receiver = {CHAT: site.chat, FEED: site.feed}.get(address, site.alertmanager)
-        receiver.post(self._host.name, args[0])
+        receiver.post(self._host.name, call.args[0])
         site.posts[address] += 1
         return succeed(HttpReply("status 200", 200))

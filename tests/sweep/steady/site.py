@@ -104,7 +104,7 @@ class _Machine(VirtualMachine):
     def __init__(self, site, simulation, process):
         super().__init__(simulation, process)
         self._site = site
-        self.threads = _NoThreads()
+        self.threads = _NoThreads(self)
 
     def run_program(self, argv, pid_file="", **_):
         return self._site.run(self.process, argv, pid_file)
@@ -114,8 +114,8 @@ class _Machine(VirtualMachine):
 
 
 class _NoThreads(VirtualThreads):
-    def run(self, pool, function, /, *args, **kwargs):
-        return execute(function, *args, **kwargs)
+    def work(self, call):
+        return execute(call)
 
 
 @contextmanager
