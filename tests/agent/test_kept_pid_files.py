@@ -4,11 +4,12 @@ import signal
 import subprocess
 
 import pytest
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from serfd.agent.kept_pid_files import KeptPidFiles
 from serfd.system.subprocesses.pid_file import PidFiles
+from tests.threads import threads_on
 
 
 @pytest.fixture
@@ -21,10 +22,14 @@ def program():
         process.kill()
 
 
+def pid_files_on(clock):
+    return KeptPidFiles(threads_on(clock), clock)
+
+
 def test_the_next_daemon_ends_a_program_at_its_timeout(program, tmp_path):
     file, clock = str(tmp_path / "pid"), Clock()
-    KeptPidFiles(execute, Clock()).remember(file, program.pid, 600)
-    files = KeptPidFiles(execute, clock)
+    pid_files_on(Clock()).remember(file, program.pid, 600)
+    files = pid_files_on(clock)
     assert files.running_for(file) is not None
     assert [call.getTime() for call in clock.getDelayedCalls()] == pytest.approx([600, 605], abs=2)
     clock.advance(600)
@@ -35,8 +40,8 @@ def test_the_next_daemon_ends_a_program_at_its_timeout(program, tmp_path):
 
 def test_a_program_that_is_only_looked_at_is_adopted_at_the_next_attempt(program, tmp_path):
     file, clock = str(tmp_path / "pid"), Clock()
-    KeptPidFiles(execute, Clock()).remember(file, program.pid, 600)
-    files = KeptPidFiles(execute, clock)
+    pid_files_on(Clock()).remember(file, program.pid, 600)
+    files = pid_files_on(clock)
     assert files.running_for(file, adopt=False) is not None
     assert clock.getDelayedCalls() == []
     for _ in range(2):

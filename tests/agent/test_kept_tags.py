@@ -3,12 +3,12 @@
 from functools import partial
 
 import pytest
-from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
 from serfd.agent.kept_tags import KeptTags
 from serfd.system.storage.state_file import StateFile
 from tests.rpc.cluster import agent_of
+from tests.threads import threads_on
 
 CONFIGURED = {"role": "primary", "canary": "yes"}
 
@@ -16,10 +16,12 @@ CONFIGURED = {"role": "primary", "canary": "yes"}
 @pytest.fixture
 def start(tmp_path, monkeypatch):
     """Returns the object of a new start, and what that start sets and deletes."""
+    clock = Clock()
 
     def start(configured=CONFIGURED, boot="first"):
+        clock.advance(0)  # the last start finishes its writes
         monkeypatch.setattr("serfd.agent.kept_tags.boot_id", lambda: boot)
-        kept = KeptTags(str(tmp_path), partial(StateFile, in_thread=execute, clock=Clock()))
+        kept = KeptTags(str(tmp_path), partial(StateFile, in_thread=threads_on(clock), clock=clock))
         return kept, kept.resume(configured)
 
     return start

@@ -2,17 +2,25 @@
 
 from pathlib import Path
 
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from serfd.agent.mailbox import Pending
 from serfd.plugin_host.durable.journal import SqliteJournal
+from serfd.system.storage.writer import eagerly
+from tests.threads import threads_on
 
 QUICK = "@hookimpl\ndef user_event(self, event): self.agent.seen.append(event.name)"
 
 
+def open_journal(path: Path, clock: Clock | None = None) -> SqliteJournal:
+    """Open a journal as the daemon does, so that a quick write has its result at once."""
+    clock = clock or Clock()
+    return SqliteJournal(path, clock, eagerly(threads_on(clock)))
+
+
 def kept_in(path: Path) -> list[Pending]:
-    journal = SqliteJournal(path, Clock(), execute)
+    journal = open_journal(path)
     kept = list(journal.load().values())
     journal.close()
     return kept

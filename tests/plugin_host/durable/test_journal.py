@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgpack
 import pytest
-from twisted.internet.defer import Deferred, execute, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
 from serfd.agent.mailbox import MAILBOX_SIZE, Lost, Mailbox, Pending
@@ -26,7 +26,7 @@ from serfd.system.storage.disk_deadline import WRITE_TIME_MAX
 from serfd.system.storage.open_files import LOOK_INTERVAL
 from serfd.system.storage.writer import eagerly
 from tests.end_to_end.processes import until
-from tests.plugin_host.durable.journals import SlowDisk, kept_in
+from tests.plugin_host.durable.journals import SlowDisk, kept_in, open_journal
 
 EVENTS: list[Pending] = [
     UserEvent(2**63, "déploy", b"\xff\0", coalesce=True),
@@ -66,13 +66,13 @@ def test_a_member_that_an_older_serfd_has_written_is_read() -> None:
 
 def test_waiting_events_are_there_in_order_when_the_file_is_opened_again(tmp_path: Path) -> None:
     path = tmp_path / "m.sqlite"
-    journal = SqliteJournal(path, Clock(), execute)
+    journal = open_journal(path)
     mailbox = Mailbox(journal)
     for pending in EVENTS:
         mailbox.put(pending)
     mailbox.take().done()
     mailbox.close()
-    again = Mailbox(SqliteJournal(path, Clock(), execute))
+    again = Mailbox(open_journal(path))
     assert [again.take().pending for _ in EVENTS[1:]] == EVENTS[1:]
     assert path.stat().st_mode & 0o777 == 0o600
 
@@ -92,7 +92,7 @@ BARE = MemberEvent(MemberEventKind.UPDATE, (with_services(),), (with_services(),
 
 
 def store(path: Path, changes) -> None:
-    journal = SqliteJournal(path, Clock(), execute)
+    journal = open_journal(path)
     journal.load()
     journal.change(changes)
     journal.close()
@@ -130,11 +130,11 @@ def test_an_event_whose_services_cannot_be_read_is_still_delivered(tmp_path, cap
 
 def test_a_loss_is_written_too(tmp_path: Path) -> None:
     path = tmp_path / "m.sqlite"
-    mailbox = Mailbox(SqliteJournal(path, Clock(), execute))
+    mailbox = Mailbox(open_journal(path))
     for number in range(MAILBOX_SIZE + 5):
         mailbox.put(user_event(number))
     mailbox.close()
-    again = Mailbox(SqliteJournal(path, Clock(), execute))
+    again = Mailbox(open_journal(path))
     assert len(again) == MAILBOX_SIZE + 1
     assert again.take().pending == Lost(5)
 
@@ -143,18 +143,18 @@ def test_a_file_that_is_in_use_or_cannot_be_created_is_an_error_that_names_it(
     tmp_path: Path,
 ) -> None:
     path = tmp_path / "m.sqlite"
-    first = SqliteJournal(path, Clock(), execute)
+    first = open_journal(path)
     first.change({1: user_event(1)})
     with pytest.raises(UnavailableError, match=r"m\.sqlite cannot be opened: database is locked"):
-        SqliteJournal(path, Clock(), execute)
+        open_journal(path)
     with pytest.raises(ConfigError, match="No such file or directory"):
-        SqliteJournal(tmp_path / "nowhere" / "m.sqlite", Clock(), execute)
+        open_journal(tmp_path / "nowhere" / "m.sqlite")
 
 
 def test_a_corrupt_file_is_renamed(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / "m.sqlite"
     path.write_bytes(b"no database at all" * 1000)
-    mailbox = Mailbox(SqliteJournal(path, Clock(), execute))
+    mailbox = Mailbox(open_journal(path))
     mailbox.put(user_event(1))
     assert len(mailbox) == 1
     assert (tmp_path / "m.broken").read_bytes().startswith(b"no database")
@@ -164,14 +164,14 @@ def test_a_corrupt_file_is_renamed(tmp_path: Path, caplog: pytest.LogCaptureFixt
 
 def test_a_file_with_a_damaged_page_is_renamed(tmp_path: Path) -> None:
     path = tmp_path / "m.sqlite"
-    journal = SqliteJournal(path, Clock(), execute)
+    journal = open_journal(path)
     for key in range(1, 200):
         journal.change({key: user_event(key)})
     journal.close()
     content = bytearray(path.read_bytes())
     content[3 * 4096 : 4 * 4096] = bytes(4096)
     path.write_bytes(content)
-    journal = SqliteJournal(path, Clock(), execute)
+    journal = open_journal(path)
     assert journal.load() == {}
     journal.change({1: user_event(1)})
     journal.close()
@@ -181,10 +181,10 @@ def test_a_file_with_a_damaged_page_is_renamed(tmp_path: Path) -> None:
 
 def test_events_that_a_faulty_disk_hides_at_the_start_are_kept(tmp_path: Path) -> None:
     path, now = tmp_path / "m.sqlite", Clock()
-    journal = SqliteJournal(path, Clock(), execute)
+    journal = open_journal(path)
     journal.change({1: user_event(1), 2: user_event(2)})
     journal.close()
-    journal = SqliteJournal(path, now, execute)
+    journal = open_journal(path, now)
     assert journal._file._database is not None
     journal._file._database.set_progress_handler(lambda: 1, 1)  # every statement fails
     mailbox = Mailbox(journal)
@@ -199,12 +199,12 @@ def test_events_that_a_faulty_disk_hides_at_the_start_are_kept(tmp_path: Path) -
 @pytest.mark.parametrize("damaged", [1, 2, 3])
 def test_a_row_that_cannot_be_read_is_kept(tmp_path, caplog, damaged):
     path = tmp_path / "m.sqlite"
-    journal = SqliteJournal(path, Clock(), execute)
+    journal = open_journal(path)
     journal.change({key: user_event(key) for key in (1, 2, 3)})
     journal.close()
     with closing(sqlite3.connect(path)) as database, database:
         database.execute("UPDATE letters SET body = x'93a3' WHERE key = ?", [damaged])
-    mailbox = Mailbox(SqliteJournal(path, Clock(), execute))
+    mailbox = Mailbox(open_journal(path))
     mailbox.put(user_event(4))
     assert mailbox.empty() == [user_event(key) for key in (1, 2, 3, 4) if key != damaged]
     mailbox.close()
@@ -214,7 +214,7 @@ def test_a_row_that_cannot_be_read_is_kept(tmp_path, caplog, damaged):
 
 
 def test_a_change_is_confirmed_only_when_it_is_written(tmp_path):
-    journal, failures = SqliteJournal(tmp_path / "m.sqlite", Clock(), execute), []
+    journal, failures = open_journal(tmp_path / "m.sqlite"), []
     with full_disk():
         journal.change({1: user_event(1)})
         journal.confirm().addCallback(failures.append)
@@ -226,7 +226,7 @@ def test_a_change_is_confirmed_only_when_it_is_written(tmp_path):
 
 def test_a_full_disk_is_tried_again_without_a_further_event(tmp_path):
     clock = Clock()
-    journal = SqliteJournal(tmp_path / "m.sqlite", clock, execute)
+    journal = open_journal(tmp_path / "m.sqlite", clock)
     with full_disk():
         journal.change({1: user_event(1)})
         clock.advance(RETRY)
@@ -240,7 +240,7 @@ def test_a_full_disk_is_tried_again_without_a_further_event(tmp_path):
 def test_a_failing_disk_is_logged_and_events_are_still_delivered(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    journal = SqliteJournal(tmp_path / "m.sqlite", Clock(), execute)
+    journal = open_journal(tmp_path / "m.sqlite")
     mailbox = Mailbox(journal)
     assert journal._file._database is not None
     journal._file._database.execute("PRAGMA max_page_count = 1")
@@ -266,7 +266,7 @@ def test_on_a_full_disk_events_are_kept_in_memory_and_written_when_there_is_room
 ) -> None:
     path, now = tmp_path / "m.sqlite", Clock()
     with full_disk():
-        mailbox = Mailbox(SqliteJournal(path, now, execute))
+        mailbox = Mailbox(open_journal(path, now))
         for number in range(300):
             mailbox.put(user_event(number))
         mailbox.take().done()
@@ -283,7 +283,7 @@ def test_wherever_the_disk_becomes_full_no_event_is_lost_or_comes_twice(tmp_path
     for room in range(0, 40_000, 3_000):
         path = tmp_path / f"{room}.sqlite"
         with full_disk(room):
-            mailbox = Mailbox(SqliteJournal(path, Clock(), execute))
+            mailbox = Mailbox(open_journal(path))
             for number in range(12):
                 mailbox.put(user_event(number))
                 if number % 3 == 0:
@@ -294,12 +294,12 @@ def test_wherever_the_disk_becomes_full_no_event_is_lost_or_comes_twice(tmp_path
 
 def test_waiting_events_are_read_even_on_a_full_disk(tmp_path: Path) -> None:
     path, now = tmp_path / "m.sqlite", Clock()
-    journal = SqliteJournal(path, Clock(), execute)
+    journal = open_journal(path)
     journal.change({1: user_event(1)})
     journal.change({2: user_event(2)})
     journal.close()
     with full_disk():
-        mailbox = Mailbox(SqliteJournal(path, now, execute))
+        mailbox = Mailbox(open_journal(path, now))
         delivery = mailbox.take()
         assert delivery.pending == user_event(1)
         delivery.done()
@@ -310,12 +310,12 @@ def test_waiting_events_are_read_even_on_a_full_disk(tmp_path: Path) -> None:
 
 def test_events_that_could_not_be_read_at_the_start_come_before_later_ones(tmp_path: Path) -> None:
     path, now = tmp_path / "m.sqlite", Clock()
-    journal = SqliteJournal(path, Clock(), execute)
+    journal = open_journal(path)
     journal.change({1: user_event(1)})
     journal.close()
     hidden = path.rename(tmp_path / "hidden")
     with full_disk():  # no file can be created
-        late = SqliteJournal(path, now, execute)
+        late = open_journal(path, now)
         late.change({1: user_event(2)})
     hidden.rename(path)
     now.advance(RETRY)
@@ -329,7 +329,7 @@ def test_a_disk_that_becomes_full_is_logged_once_and_events_are_written_later(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path, now = tmp_path / "m.sqlite", Clock()
-    mailbox = Mailbox(SqliteJournal(path, now, execute))
+    mailbox = Mailbox(open_journal(path, now))
     mailbox.put(user_event(0))
     with full_disk():
         for number in range(1, 300):
@@ -345,7 +345,7 @@ def test_a_disk_that_becomes_full_is_logged_once_and_events_are_written_later(
 
 def _live_until_killed(path: Path, notes: int, after: int) -> None:
     """Put, take and handle events; be killed at step `after`, SQLite's or the plugin's."""
-    journal = SqliteJournal(path, Clock(), execute)
+    journal = open_journal(path)
     mailbox = Mailbox(journal)
     left = after
 
@@ -390,7 +390,7 @@ def test_a_kill_at_any_step_loses_no_event_that_was_not_handled(tmp_path: Path) 
             notes_read = notes.read().splitlines()
         put = {int(line[4:]) for line in notes_read if line.startswith("put")}
         ran = {int(line[4:]) for line in notes_read if line.startswith("ran")}
-        journal = SqliteJournal(path, Clock(), execute)
+        journal = open_journal(path)
         waiting = {
             pending.ltime for pending in journal.load().values() if isinstance(pending, UserEvent)
         }
@@ -407,7 +407,7 @@ def test_a_kill_at_any_step_loses_no_event_that_was_not_handled(tmp_path: Path) 
 def test_a_deleted_file_comes_back_with_the_events_that_wait(tmp_path: Path, lost, then) -> None:
     path, clock = tmp_path / "plugin/mailbox.sqlite", Clock()
     path.parent.mkdir()
-    journal = SqliteJournal(path, clock, execute)
+    journal = open_journal(path, clock)
     journal.load()
     waiting = {1: user_event(1), 2: user_event(2)}
     journal.change(waiting)
@@ -422,7 +422,7 @@ def test_a_deleted_file_comes_back_with_the_events_that_wait(tmp_path: Path, los
     after_a_crash = shutil.copytree(path.parent, tmp_path / "copy")
     journal.close()
     assert clock.getDelayedCalls() == []
-    with closing(SqliteJournal(after_a_crash / path.name, clock, execute)) as successor:
+    with closing(open_journal(after_a_crash / path.name, clock)) as successor:
         assert successor.load() == waiting
 
 
@@ -498,5 +498,5 @@ def test_a_log_whose_sync_fails_at_the_opening_is_written_again(tmp_path, monkey
     steps = []
     monkeypatch.setattr(os, "fsync", fail)
     monkeypatch.setattr(WriteAheadLog, "rewrite", lambda _: steps.append("rewrite"))
-    SqliteJournal(tmp_path / "m.sqlite", Clock(), execute).close()
+    open_journal(tmp_path / "m.sqlite").close()
     assert steps == ["rewrite", "sync", "rewrite"]

@@ -5,7 +5,6 @@ import os
 from pathlib import Path
 
 import pytest
-from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
 from serfd.base.metrics import Metrics
@@ -14,8 +13,9 @@ from serfd.hooks import hookimpl
 from serfd.plugin_host.durable.journal import SqliteJournal
 from serfd.plugin_host.durable.syncer import SYNC_WITHIN, Syncer
 from serfd.system.storage.snapshot_file import SnapshotFile
-from tests.plugin_host.durable.journals import SlowDisk
+from tests.plugin_host.durable.journals import SlowDisk, open_journal
 from tests.plugin_host.hosting import outcome
+from tests.threads import threads_on
 
 EVENT = UserEvent(1, "deploy", b"v1", coalesce=False)
 
@@ -36,9 +36,10 @@ class Files:
     def __init__(self, folder):
         self.clock, self.syncs, self.writes = Clock(), SlowDisk(), SlowDisk()
         self.problems = []
-        self.snapshot = SnapshotFile(str(folder / "snapshot"), self.clock, execute, Metrics())
+        in_thread = threads_on(self.clock)
+        self.snapshot = SnapshotFile(str(folder / "snapshot"), self.clock, in_thread, Metrics())
         self.syncer = Syncer(self.snapshot, self.clock, self.syncs.in_thread, report=self.report)
-        self.quick = SqliteJournal(folder / "quick", self.clock, execute)
+        self.quick = open_journal(folder / "quick", self.clock)
         self.slow = SqliteJournal(folder / "slow", self.clock, self.writes.in_thread)
         self.quick.changed = self.slow.changed = self.syncer.sync_soon
 
@@ -49,7 +50,12 @@ class Files:
     def run_rounds(self, count=1):
         for _ in range(count):
             self.clock.advance(SYNC_WITHIN)
+            self.end_syncs()
+
+    def end_syncs(self):
+        while self.syncs.waiting:
             self.syncs.catch_up()
+            self.clock.advance(0)  # the snapshot's thread answers
 
 
 @pytest.fixture
@@ -75,7 +81,7 @@ def test_a_change_during_a_sync_is_written_at_once_and_synced_in_the_next_round(
     files.clock.advance(SYNC_WITHIN)
     files.quick.change({2: EVENT})
     assert files.quick.catching_up() is None
-    files.syncs.catch_up()
+    files.end_syncs()
     files.run_rounds()
     assert synced == ["quick-wal", "snapshot"] * 2
 
@@ -133,7 +139,7 @@ def test_a_log_that_a_killed_daemon_has_left_is_written_again(files, tmp_path):
     (tmp_path / "copy").write_bytes((tmp_path / "quick").read_bytes())
     size = (tmp_path / "copy-wal").write_bytes((tmp_path / "quick-wal").read_bytes())
     before = bytes_written()
-    journal = SqliteJournal(tmp_path / "copy", files.clock, execute)
+    journal = open_journal(tmp_path / "copy", files.clock)
     assert bytes_written() - before >= size
     assert journal.load() == {1: EVENT}
     journal.close()

@@ -5,12 +5,13 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from serfd.agent.running_node import RunningNode
 from serfd.plugin_host.resync import record_file
 from serfd.plugin_host.resync.record_file import LINES_MIN, Entry, Gone, RecordFile, Row
+from tests.threads import threads_on, wait_for
 
 
 def row(name):
@@ -27,9 +28,10 @@ class Site:
     def start(self):
         """Begin as after a kill, and return the names of the members with a state."""
         self.problems = []
+        self.clock = Clock()
         agent = SimpleNamespace(
-            in_thread=execute,
-            reactor=Clock(),
+            in_thread=threads_on(self.clock),
+            reactor=self.clock,
             report_problem=lambda problem: self.problems.append(problem) or (lambda: None),
         )
         agent.state_file = partial(RunningNode.state_file, agent)
@@ -39,10 +41,10 @@ class Site:
     def store(self, name, **fields):
         self.entries[name] = Entry(name.encode(), **{"states": [row(name)], **fields})
         self.file.changed(name)
-        return self.file.write().result
+        return wait_for(self.clock, self.file.write())
 
     def stop(self):
-        assert Deferred.fromCoroutine(self.file.stop()).result == ""
+        assert wait_for(self.clock, Deferred.fromCoroutine(self.file.stop())) == ""
 
 
 @pytest.fixture

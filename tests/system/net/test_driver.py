@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectionDone, ConnectionRefusedError
+from twisted.internet.task import deferLater
 from twisted.internet.testing import FakeDatagramTransport, MemoryReactorClock, StringTransport
 from twisted.python.failure import Failure
 from twisted.test.iosim import FakeTransport, connect
@@ -98,12 +99,13 @@ class Harness:
         kind: type[Node] = Node,
         strict: bool = True,
         is_ipv6: bool = False,
-        save_keyring: KeyringSaver = lambda keys: succeed(None),
+        save_keyring: KeyringSaver | None = None,
     ) -> None:
         self.reactor = MemoryReactorClock()
         self.udp = FakeDatagramTransport()
         self.events: list[Event] = []
         self.node = make_node(name, kind=kind)
+        save_keyring = save_keyring or (lambda keys: deferLater(self.reactor, 0))
         self.driver = Driver(self.node, self.reactor, save_keyring=save_keyring, strict=strict)
         self.is_ipv6 = is_ipv6
         self.listener: Callable[[Event], object] = lambda event: None
@@ -397,7 +399,8 @@ class Leaving(Node):
 
 @pytest.mark.parametrize("hangs", [False, True])
 def test_nobody_hears_of_a_leave_before_the_disk_has_it_or_hangs(tmp_path, hangs):
-    harness, threads, path = Harness(kind=Leaving), Threads(), tmp_path / "snapshot"
+    harness, path = Harness(kind=Leaving), tmp_path / "snapshot"
+    threads = Threads(harness.reactor)
     snapshot = SnapshotFile(str(path), harness.reactor, threads.defer, Metrics())
     harness.driver = Driver(harness.node, harness.reactor, snapshot=snapshot, strict=True)
     threads.hang = True

@@ -10,7 +10,6 @@ from typing import NamedTuple
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
 from plugins.runner.messages import MessageGate, Refused, Start
@@ -23,6 +22,7 @@ from serfd.system.storage.snapshot_file import FLUSH_WITHIN, SnapshotFile
 from serfd.system.storage.tags_file import encode_tags_file, load_tags
 from tests.disk import Crash, Disk, recorded
 from tests.system.storage.threads import Threads
+from tests.threads import threads_on, wait_for
 
 STATES = 3
 """How many contents are written one after the other; the first is 1, and 0 is no file."""
@@ -38,7 +38,9 @@ class Whole(NamedTuple):
 
 
 def _write_keyring(path: str, state: int) -> None:
-    error = KeyringFile(path, execute, Clock()).save((bytes([state] * 32),)).result
+    clock = Clock()
+    file = KeyringFile(path, threads_on(clock), clock)
+    error = wait_for(clock, file.save((bytes([state] * 32),)))
     if error is not None:
         raise CommandError(error)
 
@@ -47,17 +49,20 @@ def _read_tags(path: str) -> int:
     return int(load_tags(path).get("state", "0"))
 
 
+def _gate(path: str, clock: Clock) -> MessageGate:
+    return MessageGate("secret", Path(path), lambda: 0.0, in_thread=threads_on(clock), clock=clock)
+
+
 def _admit(path: str, state: int) -> None:
-    gate = MessageGate("secret", Path(path), lambda: 0.0, in_thread=execute, clock=Clock())
-    errors: list[str] = []
-    gate.admit(Start(job="backup", id=f"{state:016}")).addCallback(errors.append)
-    if errors != [""]:
-        raise OSError(*errors)
+    clock = Clock()
+    error = wait_for(clock, _gate(path, clock).admit(Start(job="backup", id=f"{state:016}")))
+    if error != "":
+        raise OSError(error)
 
 
 def _admitted(path: str) -> int:
     """Return the last request that would not be let in again."""
-    gate = MessageGate("secret", Path(path), lambda: 0.0, in_thread=execute, clock=Clock())
+    gate = _gate(path, Clock())
     for state in range(99, 0, -1):
         try:
             gate.check(Start(job="backup", id=f"{state:016}"))
@@ -150,7 +155,8 @@ class Writer:
     """A snapshot file with its clock and threads."""
 
     def __init__(self, folder: Path) -> None:
-        self.clock, self.threads = Clock(), Threads()
+        self.clock = Clock()
+        self.threads = Threads(self.clock)
         self.file = SnapshotFile(
             str(folder / "snapshot"), self.clock, self.threads.defer, Metrics()
         )
@@ -158,9 +164,9 @@ class Writer:
 
 def restarted(folder: Path) -> Remembered:
     """Read the snapshot as a daemon does that starts after the crash."""
-    file = Writer(folder).file
-    remembered = replay(file.lines(), rejoin_after_leave=False)
-    file.close()
+    writer = Writer(folder)
+    remembered = replay(writer.file.lines(), rejoin_after_leave=False)
+    wait_for(writer.clock, writer.file.close())
     return remembered
 
 
@@ -186,6 +192,7 @@ def live(disk: Disk, writer: Writer) -> None:
     file.replace([ALIVE, "clock: 4"])
     file.append(["leave"])
     file.flush(sync=True)
+    writer.clock.advance(0)
     disk.promise((0, "leave"))
     writer.threads.run()
     file.append(["clock: 5"])
@@ -292,6 +299,7 @@ def test_whatever_happens_to_the_disk_a_snapshot_is_whole_after_a_kill(
                     disk.fails_from(disk.calls + 2, errno.EIO)
                 case _:
                     disk.works()
+            writer.clock.advance(0)
             if not (file.errors or (is_slow and writer.threads.waiting)):
                 disk.promise(clock if step in ("time", "sync") else 0)
         disk.works()

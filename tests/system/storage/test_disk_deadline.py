@@ -7,6 +7,7 @@ from twisted.internet.task import Clock
 from serfd.system.storage.disk_deadline import HANGS, WRITE_TIME_MAX, DiskDeadline
 from serfd.system.storage.state_file import StateFile
 from tests.agent.outcomes import outcome
+from tests.threads import threads_on, wait_for
 
 
 @pytest.fixture
@@ -24,7 +25,15 @@ def disk(clock, reports):
     return DiskDeadline(clock, reports.append)
 
 
-def test_work_that_ends_in_time_gives_its_result_or_its_error(disk, clock, reports):
+def test_work_that_ends_in_time_gives_its_result_or_its_error(disk, clock, reports, tmp_path):
+    in_thread = threads_on(clock)
+    assert wait_for(clock, disk.run(in_thread, int, "7")) == 7
+    with pytest.raises(IsADirectoryError):
+        wait_for(clock, disk.run(in_thread, tmp_path.read_bytes))
+    assert (reports, clock.getDelayedCalls()) == ([], [])
+
+
+def test_work_that_has_ended_already_gives_its_result_or_its_error(disk, clock, reports):
     assert outcome(disk.run(succeed, 7)) == 7
     assert isinstance(outcome(disk.run(fail, PermissionError())), PermissionError)
     assert (reports, clock.getDelayedCalls()) == ([], [])

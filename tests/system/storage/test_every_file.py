@@ -21,7 +21,6 @@ from unittest.mock import patch
 
 import msgpack
 import pytest
-from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
 from serfd.agent.kept_tags import KeptTags
@@ -45,6 +44,7 @@ from tests.end_to_end.processes import free_port
 from tests.plugin_host.resync.stored import stored_states
 from tests.plugins.containers.mock_engine import SOCKET, MockEngine
 from tests.plugins.webhook.receivers import Receiver
+from tests.threads import threads_on, wait_for
 
 ROOT = Path(__file__).parents[3]
 LATER = {"of a later release": [1]}
@@ -103,25 +103,29 @@ class Json:
 
 def changed_tags(name, site, tmp_path):
     path = tmp_path / name
-    state_file = partial(StateFile, in_thread=execute, clock=Clock())
+    clock = Clock()
+    state_file = partial(StateFile, in_thread=threads_on(clock), clock=clock)
     KeptTags(str(tmp_path), state_file).note({"role": "db"}, [])
+    clock.advance(0)
     Json(("state", "tags"), WRAPPED).grow(path)
     kept = KeptTags(str(tmp_path), state_file)
     assert kept.resume({}) == ({"role": "db"}, [])
     assert "later_key is ignored" in kept.file.problem.current.cause
     kept.note({"rack": "7"}, [])
+    clock.advance(0)
     stored = json.loads(path.read_text())["state"]
     assert (stored["later_key"], stored["tags"]["1a7e"]) == (LATER, [LATER])
 
 
 def rotated_keys(name, site, tmp_path):
     old, new, path = bytes(16), bytes([1]) * 16, tmp_path / name
-    RotatedKeys(str(tmp_path), old, execute, Clock()).save((new,))
+    clock = Clock()
+    wait_for(clock, RotatedKeys(str(tmp_path), old, threads_on(clock), clock).save((new,)))
     path.write_text(json.dumps(json.loads(path.read_text()) | {"later_key": LATER}))
-    file = RotatedKeys(str(tmp_path), old, execute, Clock())
+    file = RotatedKeys(str(tmp_path), old, threads_on(clock), clock)
     assert file.keys == [new]
     assert "later_key is ignored" in file.unknown.current.cause
-    file.save((new, old))
+    wait_for(clock, file.save((new, old)))
     stored = json.loads(path.read_text())
     assert (len(stored["keys"]), stored["later_key"]) == (2, LATER)
 

@@ -6,19 +6,21 @@ import logging
 from pathlib import Path
 
 import pytest
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from serfd.base.errors import ConfigError
 from serfd.base.user_files import SIZE_MAX
 from serfd.system.storage.disk_deadline import WRITE_TIME_MAX
 from serfd.system.storage.keyring_file import RETRY_AFTER, KeyringFile, RotatedKeys, load_keyring
+from tests.threads import threads_on, wait_for
 
 A, B = bytes(16), bytes(range(32))
 
 
 def save(file: str, keys: tuple[bytes, ...]) -> str | None:
-    return KeyringFile(file, execute, Clock()).save(keys).result
+    clock = Clock()
+    return wait_for(clock, KeyringFile(file, threads_on(clock), clock).save(keys))
 
 
 def test_saved_keys_are_loaded_and_only_the_owner_may_read_the_file(
@@ -59,7 +61,9 @@ def test_an_error_of_writing_is_reported_and_the_old_file_stays(tmp_path: Path) 
 
 def test_an_unwritable_state_dir_is_named_with_the_remedy(tmp_path: Path) -> None:
     (tmp_path / "rotated-keys.json.new").mkdir()
-    error = RotatedKeys(str(tmp_path), A, execute, Clock()).save((A, B)).result
+    clock = Clock()
+    file = RotatedKeys(str(tmp_path), A, threads_on(clock), clock)
+    error = wait_for(clock, file.save((A, B)))
     assert "cannot write rotated-keys.json in state_dir: Is a directory" in error
     assert "make state_dir writable" in error
 
@@ -70,11 +74,11 @@ def test_after_an_error_the_newest_keys_are_written_as_soon_as_possible(
     caplog.set_level(logging.INFO, logger="serfd.agent")
     clock = Clock()
     path = tmp_path / "keyring.json"
-    file = KeyringFile(str(path), execute, clock)
+    file = KeyringFile(str(path), threads_on(clock), clock)
     (tmp_path / "keyring.json.new").mkdir()
-    file.save((A,))
+    wait_for(clock, file.save((A,)))
     clock.advance(RETRY_AFTER)
-    file.save((A, B))
+    wait_for(clock, file.save((A, B)))
     (tmp_path / "keyring.json.new").rmdir()
     clock.advance(RETRY_AFTER)
     assert clock.getDelayedCalls() == []

@@ -30,7 +30,9 @@ from serfd.system.storage.line_file import SIZE_MAX, LineFile
 from serfd.system.storage.snapshot_file import FLUSH_WITHIN, RETRY_AFTER, SnapshotFile
 from tests.end_to_end.processes import free_port
 from tests.system.storage.threads import Threads
+from tests.threads import threads_on, wait_for
 
+ROOT = Path(__file__).parents[3]
 LIMIT = 30.0
 """Seconds to wait for another process."""
 
@@ -41,7 +43,7 @@ class Disk:
     def __init__(self, folder: Path) -> None:
         self.path = folder / "snapshot"
         self.clock = Clock()
-        self.threads = Threads()
+        self.threads = Threads(self.clock)
         self.opened: list[SnapshotFile] = []
         self.metrics = Metrics()
 
@@ -130,7 +132,7 @@ def test_complete_lines_are_read_and_an_incomplete_last_line_is_removed(
     file = disk.open()
     assert file.lines() == lines
     file.append(["clock: 9"])
-    file.flush()
+    wait_for(disk.clock, file.flush())
     assert disk.path.read_bytes() == (content if kept is None else kept) + b"clock: 9\n"
     assert file.lines() == [*lines, "clock: 9"]
 
@@ -152,10 +154,10 @@ def test_a_file_of_several_megabytes_is_read_completely(disk: Disk) -> None:
 
 
 def refused(path: str) -> str:
-    clock, threads = Clock(), Threads()
+    clock = Clock()
     files = open_files()
     with pytest.raises(ConfigError) as raised:
-        SnapshotFile(path, clock, threads.defer, Metrics())
+        SnapshotFile(path, clock, threads_on(clock), Metrics())
     assert open_files() == files
     return str(raised.value)
 
@@ -252,7 +254,7 @@ def test_appended_lines_are_soon_in_the_file_in_order(disk: Disk) -> None:
     disk.clock.advance(FLUSH_WITHIN * 0.1)
     assert disk.path.read_bytes() == b"alive: \xc3\xa9 \xff 10.0.0.1:1\nclock: 1\nclock: 2\n"
     file.append(["clock: 3"])
-    file.flush()
+    wait_for(disk.clock, file.flush())
     assert file.lines()[-1] == "clock: 3"
     assert disk.clock.getDelayedCalls() == []
 
@@ -275,23 +277,23 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def test_only_a_flush_with_sync_syncs_the_file(disk: Disk, calls: list[str]) -> None:
     file = disk.open()
     file.append(["clock: 1"])
-    file.flush()
+    wait_for(disk.clock, file.flush())
     assert calls == ["write"]
     file.append(["leave"])
-    file.flush(sync=True)
+    wait_for(disk.clock, file.flush(sync=True))
     assert calls == ["write", "write", "fsync", "fsync"]  # the file and its directory
 
 
 def test_closing_writes_and_syncs_waiting_lines(disk: Disk, calls: list[str]) -> None:
     file = disk.open()
     file.append(["clock: 1"])
-    file.close()
+    wait_for(disk.clock, file.close())
     assert calls == ["write", "fsync", "fsync"]
     assert disk.read() == "clock: 1\n"
     file.append(["clock: 2"])
     file.replace(["clock: 2"])
-    file.flush(sync=True)
-    file.close()
+    wait_for(disk.clock, file.flush(sync=True))
+    wait_for(disk.clock, file.close())
     assert (disk.read(), file.errors) == ("clock: 1\n", 0)
 
 
@@ -303,7 +305,7 @@ def test_a_compaction_replaces_the_file_while_lines_are_appended(
 ) -> None:
     file = disk.open()
     file.append(["clock: 1", "clock: 2"])
-    file.flush()
+    wait_for(disk.clock, file.flush())
     disk.path.chmod(0o660)
     file.append(["clock: 3"])
     file.replace(["clock: 3"])
@@ -368,6 +370,7 @@ def test_closing_waits_for_a_compaction(disk: Disk) -> None:
     file.replace(["clock: 2"])
     closed = []
     file.close().addCallback(closed.append)
+    disk.clock.advance(0)
     assert (disk.read(), closed) == ("clock: 1\nclock: 2\n", [])
     disk.threads.run()
     assert (disk.read(), closed) == ("clock: 2\n", [None])
@@ -379,6 +382,7 @@ def test_a_compaction_that_fails_after_the_file_was_closed_changes_nothing(disk:
     file.append(["clock: 1"])
     file.replace(["clock: 1"])
     file.close()
+    disk.clock.advance(0)
     with size_limit(0):
         disk.threads.run()
     assert (disk.read(), disk.copy.exists()) == ("clock: 1\n", False)
@@ -422,7 +426,7 @@ def test_a_compaction_whose_copy_cannot_be_renamed_is_retried(
 
     file = disk.open()
     file.append(["clock: 1"])
-    file.flush()
+    wait_for(disk.clock, file.flush())
     with monkeypatch.context() as patch:
         patch.setattr(os, "replace", broken)
         file.replace(["clock: 2"])
@@ -441,7 +445,7 @@ def test_a_compaction_keeps_a_link_to_the_snapshot(disk: Disk) -> None:
     file.replace(["clock: 2"])
     disk.threads.run()
     file.append(["clock: 3"])
-    file.flush()
+    wait_for(disk.clock, file.flush())
     assert disk.path.is_symlink()
     assert elsewhere.read_text() == "clock: 2\nclock: 3\n"
     assert sorted(path.name for path in disk.path.parent.iterdir()) == ["elsewhere", "snapshot"]
@@ -457,13 +461,13 @@ def test_a_snapshot_that_is_a_mount_is_compacted_in_place(
     monkeypatch.setattr(os, "replace", busy)
     file = disk.open()
     file.append([f"clock: {n}" for n in range(20)])
-    file.flush()
+    wait_for(disk.clock, file.flush())
     inode = disk.path.stat().st_ino
     if is_closed:
         # After this, only the replacement has everything, and closing the file writes it.
         with disk.full():
             file.append(["clock: 0"])
-            file.flush()
+            wait_for(disk.clock, file.flush())
     file.replace(["clock: 19"])
     file.append(["clock: 20"])
     if is_closed:
@@ -472,7 +476,7 @@ def test_a_snapshot_that_is_a_mount_is_compacted_in_place(
     else:
         disk.threads.run()
         file.append(["clock: 21"])
-        file.flush()
+        wait_for(disk.clock, file.flush())
     assert disk.read() == "clock: 19\nclock: 20\n" + "clock: 21\n" * (not is_closed)
     assert disk.path.stat().st_ino == inode
     assert file.errors == is_closed
@@ -517,7 +521,7 @@ def test_a_full_disk_loses_no_lines_and_is_logged_once(
     caplog.set_level(logging.INFO)
     file = disk.open()
     file.append(["clock: 1"])
-    file.flush()
+    wait_for(disk.clock, file.flush())
     with disk.full(room=3):
         file.append(["clock: 2"])
         disk.clock.advance(FLUSH_WITHIN)
@@ -554,7 +558,7 @@ def test_an_error_of_syncing_the_file_is_counted(
     file.append(["leave"])
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", broken)
-        file.flush(sync=True)
+        wait_for(disk.clock, file.flush(sync=True))
     assert (file.errors, disk.read()) == (1, "leave\n")
     disk.threads.run()
     disk.clock.advance(RETRY_AFTER)
@@ -573,7 +577,7 @@ def test_after_a_failed_sync_the_lines_are_written_to_a_new_file(
     file.append(["leave"])
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", broken)
-        file.flush(sync=True)
+        wait_for(disk.clock, file.flush(sync=True))
     calls.clear()
     disk.clock.advance(RETRY_AFTER)
     disk.threads.run()
@@ -585,7 +589,7 @@ def test_after_a_failed_sync_the_lines_are_written_to_a_new_file(
 def test_on_a_full_disk_a_compaction_replaces_all_waiting_lines(disk: Disk) -> None:
     file = disk.open()
     file.append(["alive: n1 10.0.0.1:1"])
-    file.flush()
+    wait_for(disk.clock, file.flush())
     with disk.full(room=5):
         file.append(["not-alive: n1", "clock: 1", "clock: 2"])
         disk.clock.advance(FLUSH_WITHIN)
@@ -625,10 +629,10 @@ def too_full(disk: Disk) -> Iterator[SnapshotFile]:
     """A file whose last line fits neither into it nor into the copy that should replace it."""
     file = disk.open()
     file.append(["clock: 1"])
-    file.flush()
+    wait_for(disk.clock, file.flush())
     with disk.full():
         file.append(["clock: 2"])
-        file.flush()
+        wait_for(disk.clock, file.flush())
         with size_limit(4):
             file.replace(["clock: 2"])
             yield file
@@ -687,15 +691,16 @@ def test_a_sync_is_answered_when_it_is_done_or_hangs(disk: Disk) -> None:
 
 CHILD = """
 import os, sys
-from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 from serfd.base.metrics import Metrics
 from serfd.system.storage.snapshot_file import SnapshotFile
 from serfd.protocol.serf import snapshot
+from tests.threads import threads_on, wait_for
 
 snapshot.COMPACTION_SIZE_MIN = 3000
 snapshot.COMPACTION_SIZE_PER_NODE = 0
-file = SnapshotFile(sys.argv[1], Clock(), maybeDeferred, Metrics())
+clock = Clock()
+file = SnapshotFile(sys.argv[1], clock, threads_on(clock), Metrics())
 remembered = snapshot.replay(file.lines(), rejoin_after_leave=False)
 lines = snapshot.Snapshot(remembered, rejoin_after_leave=False)
 step = remembered.clock
@@ -707,7 +712,7 @@ while True:
     if lines.is_compaction_due:
         file.replace(lines.compacted())
     if step % 3 == 0:
-        file.flush()
+        wait_for(clock, file.flush())
         os.write(1, b"%d\\n" % step)
 """
 
@@ -726,7 +731,9 @@ def test_after_a_crash_the_file_has_all_lines_that_were_written(disk: Disk, seed
     rng = Random(seed)
     for _ in range(2):
         with subprocess.Popen(
-            [sys.executable, "-c", textwrap.dedent(CHILD), str(disk.path)], stdout=subprocess.PIPE
+            [sys.executable, "-c", textwrap.dedent(CHILD), str(disk.path)],
+            stdout=subprocess.PIPE,
+            cwd=ROOT,
         ) as child:
             assert child.stdout is not None
             written = 0
@@ -739,7 +746,7 @@ def test_after_a_crash_the_file_has_all_lines_that_were_written(disk: Disk, seed
         assert child.returncode == -signal.SIGKILL
         file = SnapshotFile(str(disk.path), disk.clock, disk.threads.defer, disk.metrics)
         remembered = replay(file.lines(), rejoin_after_leave=False)
-        file.close()
+        wait_for(disk.clock, file.close())
         assert remembered.warnings == []
         assert remembered.clock >= written
         joined = remembered.clock + 1

@@ -4,7 +4,7 @@ import os
 import threading
 
 import pytest
-from twisted.internet.defer import CancelledError, Deferred, execute
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
 from serfd.agent.running_node import RunningNode
@@ -12,6 +12,7 @@ from serfd.system.storage.disk_deadline import HANGS, WRITE_TIME_MAX
 from serfd.system.storage.lookups import Lookups
 from serfd.system.subprocesses import process
 from tests.plugins.agents import agent_in
+from tests.threads import threads_on
 
 
 class Disk:
@@ -25,7 +26,7 @@ class Disk:
 
     def in_thread(self, work):
         if not self.hangs:
-            return execute(work)
+            return threads_on(self.clock)(work)
         self.waiting.append(Deferred().addCallback(lambda _: work()))
         return self.waiting[-1]
 

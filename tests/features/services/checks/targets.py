@@ -11,13 +11,13 @@ from socket import AF_INET, SOCK_STREAM, socket
 from typing import Any
 
 import pytest
-from twisted.internet.defer import execute
 from twisted.internet.process import reapAllProcesses
 
 from serfd.config.checks import CheckSettings
 from serfd.features.services.checks.check import Check
 from serfd.system.subprocesses.process import run_process
 from tests.reactors import LIMIT
+from tests.threads import threads_on
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nfine"
 
@@ -28,11 +28,10 @@ class Machine:
     def __init__(self, reactor) -> None:
         self.reactor = reactor
         self.random = Random(1)
+        self.in_thread = threads_on(reactor)
 
     def run(self, argv, **options):
         return run_process(self.reactor, argv, env=os.environ, **options)
-
-    in_thread = staticmethod(execute)
 
 
 @pytest.fixture

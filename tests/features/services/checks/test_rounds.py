@@ -6,7 +6,7 @@ import ssl
 from random import Random
 
 import pytest
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from serfd.base.metrics import Metrics
@@ -15,6 +15,7 @@ from serfd.features.services.checks.plan import CheckPlan
 from serfd.features.services.checks.rounds import Rounds
 from serfd.features.services.checks.verdict import Health
 from tests.certificates import Authority
+from tests.threads import threads_on, wait_for
 
 DAY = 86_400
 
@@ -27,7 +28,7 @@ class Machine:
     def __init__(self):
         self.reactor, self.random, self.metrics = Clock(), Random(1), Metrics()
         self.booted = 1_800_000_000.0
-        self.in_thread = execute
+        self.in_thread = threads_on(self.reactor)
         self.record = lambda kind, text: None
         self.report_problem = lambda problem: lambda: None
 
@@ -39,6 +40,9 @@ class Machine:
 
     def crash(self):
         self.reactor.calls.clear()
+
+    def stop(self, rounds):
+        wait_for(self.reactor, rounds.stop())
 
     def start(self, file=None, **checks):
         rounds = Rounds(self, lambda name: None, rate=256, file=file)
@@ -70,7 +74,7 @@ def test_a_report_lasts_for_its_ttl_however_the_clock_is_set(tmp_path, step, the
     rounds.report("app", Health.PASSING, "")
     machine.reactor.advance(40)
     if then == "restart":
-        rounds.stop()
+        machine.stop(rounds)
     machine.booted += step
     if then == "reload":
         rounds.run(plans(app=TTL | {"failures": 2}))
@@ -97,7 +101,7 @@ def test_the_stored_date_of_a_report_follows_a_correction_of_the_clock(tmp_path)
     rounds.report("app", Health.PASSING, "")
     machine.reactor.advance(40)
     machine.booted -= DAY
-    rounds.stop()
+    machine.stop(rounds)
     assert json.loads(file.read_text())["state"]["app"]["time"] == machine.wall_clock() - 40
 
 
