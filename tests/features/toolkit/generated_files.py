@@ -3,7 +3,8 @@
 from pathlib import Path
 from typing import NamedTuple
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from serfd.config.durations import Seconds
 from serfd.hooks import FileSettings, GeneratedFile
@@ -29,14 +30,16 @@ class Started(NamedTuple):
 class Programs:
     """Stands in for checks and reloads, so that a test decides when and how each of them ends."""
 
-    def __init__(self) -> None:
+    def __init__(self, reactor) -> None:
+        self._reactor = reactor
         self.started: list[Started] = []
         self.result: ProcessResult | None = None
         """The result of every program; if None, the test fires the Deferred of each."""
 
     def run(self, argv, *, timeout):
-        if self.result is not None:
-            return succeed(self.result)
+        result = self.result
+        if result is not None:
+            return deferLater(self._reactor, 0, lambda: result)
         self.started.append(Started(list(argv), timeout, Deferred()))
         return self.started[-1].done
 
@@ -59,8 +62,8 @@ class Generated:
     ) -> None:
         self.target = folder / "file.conf"
         self.cluster = cluster
-        self.programs = Programs()
         self.agent = agent_in(cluster, plugin)
+        self.programs = Programs(self.agent.reactor)
         self.agent.run = self.programs.run
         self.renders = 0
         self.render = render

@@ -1,7 +1,7 @@
 """Generated files with the same reload command."""
 
 import pytest
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from tests.features.toolkit.generated_files import Generated, exited
@@ -14,7 +14,7 @@ class Files:
         self.reloads = []
         """At each reload, the last line of both files."""
         self.check = lambda: deferLater(self.map.agent.reactor, 1, exited)
-        self.reload = lambda: succeed(exited())
+        self.reload = lambda: self.exit_soon(0)
         for name in ("config", "map"):
             (folder / name).mkdir()
         self.map = Generated(cluster, folder / "map", plugin="map", reload=("reload",))
@@ -33,6 +33,9 @@ class Files:
         both = (self.config, self.map)
         self.reloads.append([each.content and each.content.split()[-1] for each in both])
         return self.reload()
+
+    def exit_soon(self, status):
+        return deferLater(self.map.agent.reactor, 0, exited, status)
 
     def change(self, line):
         self.map.change(line)
@@ -77,7 +80,7 @@ def test_a_file_with_a_long_wait_is_not_hurried_by_another_command(cluster, tmp_
 @pytest.mark.slow
 def test_no_reload_waits_for_the_next_attempt_of_a_file_with_a_long_wait(cluster, tmp_path):
     files = Files(cluster, tmp_path, wait=100, wait_max=120)
-    files.check = lambda: succeed(exited(1))
+    files.check = lambda: files.exit_soon(1)
     files.change("a")
     cluster.run(1)
     files.map.settle("b")
@@ -143,11 +146,11 @@ def test_changes_that_keep_coming_delay_the_reload_by_wait_max_and_the_check(clu
 
 def test_a_failed_reload_is_a_problem_of_both_and_is_repeated_once_for_both(cluster, tmp_path):
     files = Files(cluster, tmp_path)
-    files.reload = lambda: succeed(exited(1))
+    files.reload = lambda: files.exit_soon(1)
     files.change("a")
     cluster.run(1.6)
     assert sum("its reload failed" in each.cause for each in files.map.agent.problems()) == 2
-    files.reload = lambda: succeed(exited())
+    files.reload = lambda: files.exit_soon(0)
     cluster.run(100)
     assert (len(files.reloads), list(files.map.agent.problems())) == (2, [])
 
@@ -169,7 +172,7 @@ def test_a_file_whose_shared_reload_is_aborted_reloads_by_itself(cluster, tmp_pa
     files.reload = Deferred
     files.change("a")
     cluster.run(2)
-    files.reload = lambda: succeed(exited())
+    files.reload = lambda: files.exit_soon(0)
     Deferred.fromCoroutine(files.map.file.stop()).addErrback(lambda _: None).cancel()
     cluster.run(2)
     assert files.reloads == [["a", "a"]] * 2

@@ -4,7 +4,8 @@ import re
 from itertools import count, pairwise
 
 import pytest
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import deferLater
 
 from serfd.config.redaction import remember_secrets
 from serfd.features.toolkit.file_digest import BLANK, digests_in
@@ -29,15 +30,19 @@ class Program:
         self.running = b"serfd-digest-0123456789abcdef"
         self.start_time = 0.01
         self.is_loading = self.fails_to_start = False
-        self.answer = lambda: succeed(exited(0, self.running))
+        self.answer = lambda: exited(0, self.running)
+        """Returns how `verify` ends, or a Deferred that fails or hangs."""
         self.reloads = []
 
     def _run(self, argv, *, timeout):
         if argv[0] in VERIFY:
-            return self.answer()
+            return self._end_soon(self.answer())
         self.reloads.append(self.agent.reactor.seconds())
         self.load()
-        return succeed(exited())
+        return self._end_soon(exited())
+
+    def _end_soon(self, result):
+        return deferLater(self.agent.reactor, 0, lambda: result)
 
     def load(self):
         if not (self.is_loading or self.fails_to_start):
@@ -130,7 +135,7 @@ def test_a_new_version_gets_its_reload_repeated_soon_but_does_not_end_the_outage
 
 
 def fails_with(stderr):
-    return succeed(ProcessResult(1, b"password = in-the-configuration", stderr, False, Seconds(0)))
+    return ProcessResult(1, b"password = in-the-configuration", stderr, False, Seconds(0))
 
 
 def test_the_end_of_a_failing_commands_stderr_is_shown_without_secrets(cluster, program, caplog):
@@ -184,8 +189,8 @@ def test_a_url_that_is_taken_for_a_program_does_not_show_its_password(
 @pytest.mark.parametrize(
     ("answer", "why"),
     [
-        (lambda: succeed(exited(7, BLANK)), "the command failed: .*7"),
-        (lambda: succeed(exited(0, b"<html>")), "the answer has no digest"),
+        (lambda: exited(7, BLANK), "the command failed: .*7"),
+        (lambda: exited(0, b"<html>"), "the answer has no digest"),
         (lambda: fail(FileNotFoundError("no such program")), "no such program"),
         (Deferred, "no answer within 10 s"),
     ],
@@ -212,7 +217,7 @@ def test_no_answer_is_a_warning_without_reloads_and_holds_drains_for_the_timeout
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("answer", [Deferred, lambda: succeed(exited(1))])
+@pytest.mark.parametrize("answer", [Deferred, lambda: exited(1)])
 def test_changes_that_keep_coming_do_not_prolong_the_wait_for_an_answer(cluster, program, answer):
     program.answer = answer
     for number in range(25):
@@ -224,7 +229,7 @@ def test_a_program_that_is_stopped_ends_the_outage_of_its_old_version(cluster, p
     program.fails_to_start = True
     program.generated.settle("a")
     cluster.run(70)
-    program.answer = lambda: succeed(exited(1))
+    program.answer = lambda: exited(1)
     cluster.run(13)
     assert ([each.is_outage for each in program.problems], program.drains_wait_for) == ([False], "")
 
@@ -286,7 +291,7 @@ def test_a_rendering_without_a_digest_is_written_and_says_what_it_lacks(cluster,
 @pytest.mark.parametrize("settings", [{"service": "gone"}, {"check": (*VERIFY, "{}")}], ids=str)
 def test_a_file_that_serfd_has_not_yet_replaced_needs_no_digest(cluster, tmp_path, settings):
     program = Program(cluster, tmp_path, **settings)
-    program.answer = lambda: succeed(exited(1))
+    program.answer = lambda: exited(1)
     program.generated.target.write_text("the package's own\n")
     program.generated.start()
     cluster.run(20)

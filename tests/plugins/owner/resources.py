@@ -2,7 +2,8 @@
 
 import math
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from plugins import owner
 from serfd.hooks import ProcessResult
@@ -62,7 +63,7 @@ class Programs:
 
     def run(self, agent, argv, timeout):
         if not self.cluster.simulation.processes[agent.name].is_running:
-            return succeed(ProcessResult(0, b"", b"", False, 0.0))
+            return deferLater(agent.reactor, 0, ProcessResult, 0, b"", b"", False, 0.0)
         verb, name = argv
         where = f"{name}@{agent.name}"
         step = verb + where

@@ -4,11 +4,10 @@ from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
-from twisted.internet.defer import succeed
-from twisted.internet.task import Clock
+from twisted.internet.task import Clock, deferLater
 
 from plugins import owner
-from serfd.agent.asking import pack, unpack
+from serfd.agent.asking import INTERVAL, pack, unpack
 from serfd.features.failover.operations.reports import Report
 from serfd.features.failover.resources.fitness import GivingUp
 from serfd.features.failover.resources.unit_watch import UnitState
@@ -59,7 +58,7 @@ class Hosts:
 
         class Plugin(owner.Plugin):
             def __init__(self, agent, settings):
-                agent.run = lambda argv, **_: succeed(hosts.systemctl(agent.name, argv))
+                agent.run = lambda argv, **_: hosts.run(agent, argv)
                 super().__init__(agent, settings)
 
         self.plugin = Plugin
@@ -75,6 +74,10 @@ class Hosts:
             return "inactive dead success", 0
         behaviour = self.units.get(f"{unit}@{node}") or self.units.get(unit, runs)
         return behaviour(int(self.cluster.now - self.began[unit, node]))
+
+    def run(self, agent, argv):
+        result = self.systemctl(agent.name, argv)
+        return deferLater(agent.reactor, 0, lambda: result)
 
     def systemctl(self, node, argv):
         unit = argv[-1].removesuffix(".service")
@@ -180,8 +183,9 @@ def test_a_member_that_was_cut_off_ends_its_warning_as_soon_as_it_returns(serf_c
         cluster.run(seconds)
         assert any("worked on no member" in it.cause for it in hosts.warnings())
     while any(cluster.member(it, seen_by="n1").status is Status.FAILED for it in ("n2", "n3")):
-        cluster.run(0.05)
-    cluster.run(0.2)
+        cluster.run(0.01)
+    # The holder ignores the first question if it has not yet heard that n1 is back.
+    cluster.run(INTERVAL + 0.02)
     assert not any("worked on no member" in it.cause for it in hosts.warnings())
 
 

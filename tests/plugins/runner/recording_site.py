@@ -1,5 +1,7 @@
 """A simulated site whose members keep records of their deploys."""
 
+from twisted.internet.task import deferLater
+
 from plugins.runner import Plugin
 from serfd.ctl.commands.run import request
 from serfd.hooks import ProcessResult, Seconds
@@ -109,6 +111,12 @@ class Site:
 def configure(site, on=None, **jobs):
     site.jobs = jobs
     site.cluster.reload("runner", on=on or site.webs, secret=SECRET, jobs=jobs)
+
+
+def end_soon(agent, status, stdout=b"", *, timed_out=False):
+    """Stand in for a program that ends in the reactor's next turn."""
+    result = ProcessResult(status, stdout, b"", timed_out, Seconds(0))
+    return deferLater(agent.reactor, 0, lambda: result)
 
 
 def run(site, job, version=None, seconds=25):

@@ -2,13 +2,20 @@
 
 import pytest
 from msgspec.structs import replace
-from twisted.internet.defer import succeed
 
 from serfd.config.load import load
-from serfd.hooks import ProcessResult
 from tests.plugins.agents import Idle
 from tests.plugins.runner.deploy_brakes import last_deploy, run_until
-from tests.plugins.runner.recording_site import JOB, RESTART, SECRET, Site, causes, configure, run
+from tests.plugins.runner.recording_site import (
+    JOB,
+    RESTART,
+    SECRET,
+    Site,
+    causes,
+    configure,
+    end_soon,
+    run,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -164,7 +171,7 @@ def test_after_a_repair_by_hand_a_scheduled_restart_makes_up_for_its_own_failure
     fail_on_the_first_member(site)
     _ = site.agent("n2").registry.set_maintenance("web", enable=False)
     with monkeypatch.context() as patch:
-        patch.setattr(site, "program", lambda *_: succeed(ProcessResult(1, b"", b"", False, 0.0)))
+        patch.setattr(site, "program", lambda agent, argv: end_soon(agent, 1))
         site.cluster.run(100)
     assert "n2" not in site.served()
     site.cluster.run(100)

@@ -3,11 +3,9 @@
 import fnmatch
 
 import pytest
-from twisted.internet.defer import succeed
 
-from serfd.hooks import ProcessResult
 from tests.plugins.runner.deploy_brakes import last_deploy
-from tests.plugins.runner.recording_site import JOB, Site, causes, configure, run
+from tests.plugins.runner.recording_site import JOB, Site, causes, configure, end_soon, run
 
 pytestmark = pytest.mark.slow
 
@@ -27,13 +25,13 @@ class Systemd:
             units = [unit for member, unit in self.running if member == agent.name]
             found = (unit for pattern in argv[4:] for unit in fnmatch.filter(units, pattern))
             listed = "".join(f"7 {unit} start running\n" for unit in found)
-            return succeed(ProcessResult(0, listed.encode(), b"", False, 0.0))
+            return end_soon(agent, 0, listed.encode())
         start = agent.name, argv[-1].removesuffix(".service") + ".service"
         self.started.append(start)
         hangs = start == HUNG
         if hangs:
             self.running.add(start)
-        return succeed(ProcessResult(-15 if hangs else 0, b"", b"", hangs, 0.0))
+        return end_soon(agent, -15 if hangs else 0, timed_out=hangs)
 
 
 @pytest.fixture

@@ -10,20 +10,19 @@ from random import Random
 from zoneinfo import ZoneInfo, available_timezones
 
 import pytest
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 
 from plugins.runner.history import OUTPUT_MAX, RUNS_MAX, EndedRun, History
 from plugins.runner.jobs import Job, job_file
 from plugins.runner.messages import AGE_MAX, IDS_MAX, LATEST_KEPT, Refused
 from plugins.runner.scheduled.schedule import Schedule
 from serfd.ctl.commands.run import request
-from serfd.hooks import ConfigError, ProcessResult, Seconds
+from serfd.hooks import ConfigError
 from serfd.system.subprocesses.pid_file import PidFiles
 from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.http.http_clients import TOKENS, ask, get
 from tests.plugins.runner.jobs import JOB_TIME, SECRET, Runner, answers, signed
-
-ENDED = ProcessResult(0, b"", b"", False, Seconds(0.0))
+from tests.plugins.runner.recording_site import end_soon
 
 
 def most_at_once(runners):
@@ -625,7 +624,7 @@ def test_a_member_that_never_ran_the_job_reports_what_was_missed(serf_cluster, m
 def test_a_rolling_restart_loses_and_repeats_no_occurrence(serf_cluster, monkeypatch, how):
     cluster = serf_cluster(3)
     turns = noted_turns(monkeypatch)
-    monkeypatch.setattr(Runner, "_pretend", lambda *_, **__: succeed(ENDED))
+    monkeypatch.setattr(Runner, "_pretend", lambda runner, *_, **__: end_soon(runner._agent, 0))
     job = {"command": ["true"], "every": "1s", "once": True, "quorum": "majority of 3"}
     cluster.load(Runner, jobs={"work": job}, on=cluster.names)
     cluster.run(15)
