@@ -1,12 +1,14 @@
-"""A stand-in for threads that, like real ones, never answers within the call that starts it.
+"""Stand-ins for threads. Like real ones, they never answer within the call that starts them.
 
 Code that must wait for a result takes other paths than code that has it at once. Where the daemon
-wraps its threads in `eagerly`, a test wraps this stand-in too.
+wraps its threads in `eagerly`, a test wraps the stand-in too.
 """
 
 from functools import partial
 from types import SimpleNamespace
 
+from twisted.internet.abstract import isIPAddress, isIPv6Address
+from twisted.internet.address import IPv4Address
 from twisted.python.failure import Failure
 
 from serfd.system.net.threads import for_a_thread
@@ -26,6 +28,22 @@ def threads_on(clock):
         return result
 
     return in_thread
+
+
+def answer_lookup(clock, receiver, name, addresses):
+    """Answer `resolveHostName` as the daemon does: a name takes a thread, an IP address none."""
+    found = [IPv4Address("TCP", address, 0) for address in addresses]
+
+    def report():
+        for address in found:
+            receiver.addressResolved(address)
+        receiver.resolutionComplete()
+
+    receiver.resolutionBegan(None)
+    if isIPAddress(name) or isIPv6Address(name):
+        report()
+    else:
+        clock.callLater(0, report)
 
 
 def wait_for(clock, deferred):

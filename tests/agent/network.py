@@ -5,9 +5,8 @@ from random import Random
 from typing import Any
 
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import succeed
 from twisted.internet.error import ConnectionDone, ConnectionRefusedError
-from twisted.internet.task import Clock
+from twisted.internet.task import Clock, deferLater
 from twisted.python.failure import Failure
 
 from serfd.agent.agent import Agent
@@ -18,6 +17,7 @@ from serfd.protocol.serf.node import Node
 from serfd.protocol.wire.sealing import Keyring
 from serfd.system.net.driver import Driver
 from serfd.system.net.transport import StreamProtocol
+from tests.threads import answer_lookup
 
 PORT = 7946
 
@@ -46,7 +46,7 @@ class Network(Clock):
         addr = bytes(map(int, (config.advertise or host).split(".")))
         snapshot = None
         if config.snapshot_file:
-            snapshot = self.snapshots.setdefault(config.snapshot_file, SnapshotLines())
+            snapshot = self.snapshots.setdefault(config.snapshot_file, SnapshotLines(self))
         node = Node(
             config, name=name, addr=addr, port=PORT, keyring=Keyring(),
             now=self.seconds(), rng=Random(host), nonce=lambda: bytes(12),
@@ -75,10 +75,8 @@ class Network(Clock):
 
     def resolveHostName(self, receiver: Any, name: str) -> None:
         self.looked_up[name] += 1
-        receiver.resolutionBegan(None)
-        for host in self.names.get(name, [name] if name[0].isdigit() else []):
-            receiver.addressResolved(IPv4Address("TCP", host, 0))
-        receiver.resolutionComplete()
+        hosts = self.names.get(name, [name] if name[0].isdigit() else [])
+        answer_lookup(self, receiver, name, hosts)
 
     def connectTCP(self, host: str, port: int, factory: Any, timeout: float) -> Any:
         self.connected[host] += 1
@@ -97,9 +95,10 @@ class Network(Clock):
 
 
 class SnapshotLines:
-    """A snapshot's file on a disk that answers at once."""
+    """A snapshot's file on a disk that answers in the reactor's next turn."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
         self.lines: list[str] = []
 
     def append(self, lines: Any) -> None:
@@ -109,10 +108,10 @@ class SnapshotLines:
         self.lines = list(lines)
 
     def flush(self, *, sync: bool) -> Any:
-        return succeed("")
+        return deferLater(self._clock, 0, lambda: "")
 
     def close(self) -> Any:
-        return succeed(None)
+        return deferLater(self._clock, 0)
 
 
 class Udp:

@@ -23,24 +23,18 @@ from serfd.system.net.driver import Driver
 from serfd.system.storage.tags_file import load_tags
 from tests.agent.outcomes import outcome
 from tests.plugins.agents import agent_in
-
-
-class Resolver:
-    """Resolves every name but `nowhere`."""
-
-    def resolveHostName(self, receiver: IResolutionReceiver, name: str) -> None:
-        from twisted.internet.address import IPv4Address
-
-        receiver.resolutionBegan(None)  # type: ignore[arg-type]
-        if name != "nowhere":
-            receiver.addressResolved(IPv4Address("TCP", "10.0.0.2", 0))
-        receiver.resolutionComplete()
+from tests.threads import answer_lookup
 
 
 class Reactor(Clock):
-    """Virtual time; connections are refused."""
+    """Virtual time; every name but `nowhere` resolves, and connections are refused."""
 
-    nameResolver = Resolver()
+    def __init__(self) -> None:
+        super().__init__()
+        self.nameResolver = self
+
+    def resolveHostName(self, receiver: IResolutionReceiver, name: str) -> None:
+        answer_lookup(self, receiver, name, [] if name == "nowhere" else ["10.0.0.2"])
 
     def connectTCP(self, host: str, port: int, factory: Any, timeout: float) -> Any:
         from twisted.internet.error import ConnectionRefusedError

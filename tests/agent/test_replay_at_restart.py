@@ -138,7 +138,7 @@ def test_a_leave_outlasts_a_compaction_of_the_snapshot():
 def test_a_host_from_a_disk_image_runs_no_old_event(builders, restarts_before_its_join):
     site = Site()
     site.send("old")
-    image = site.network.snapshots["snapshot"] = SnapshotLines()
+    image = site.network.snapshots["snapshot"] = SnapshotLines(site.network)
     image.lines += [f"alive: {name} 10.0.0.9:7946" for name in builders]
     if restarts_before_its_join:
         site.start(retry_join=["10.0.0.7"])

@@ -5,7 +5,7 @@ import threading
 from types import SimpleNamespace
 
 import pytest
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 
 from serfd.client.protocol import AUTHENTICATION_REQUIRED, INVALID_TOKEN, REPLIES_WITH_BODY
 from serfd.config.settings import Config
@@ -15,6 +15,7 @@ from serfd.rpc import connection
 from serfd.rpc.accounts import Account, Accounts, read_account
 from serfd.rpc.rights import KEY_COMMANDS, KEYS_REFUSED, Caller, Right, Rules, needed_for
 from tests.rpc.client import OK, Client
+from tests.threads import threads_on
 
 ROOT, SHOP, ADA, STRANGER = 0, 51001, 51002, 51003
 ACCOUNTS = {
@@ -27,13 +28,16 @@ INSTANCE = {"ID": "x", "Table": b'{"name": "web", "port": 9999, "check": {"ttl":
 
 
 @pytest.fixture
-def host(serve, cluster, monkeypatch):
+def host(serve, cluster, agent, monkeypatch):
     """A daemon whose kernel reports the user that the test names for each client."""
+
+    def look_up(uid):
+        return threads_on(agent.reactor)(ACCOUNTS.__getitem__, uid)
 
     def host(rules=CLOSED, auth=""):
         factory = serve(auth=auth)
         factory.clients.apply(rules)
-        factory.clients.accounts = SimpleNamespace(look_up=lambda uid: succeed(ACCOUNTS[uid]))
+        factory.clients.accounts = SimpleNamespace(look_up=look_up)
 
         def client(uid, **where):
             monkeypatch.setattr(connection, "_socket_of", lambda transport: transport)

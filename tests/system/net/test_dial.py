@@ -4,7 +4,7 @@ import errno
 from itertools import product
 
 import pytest
-from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectError, getConnectError
 from twisted.internet.task import Clock, deferLater
 
@@ -25,11 +25,14 @@ class Network:
         self.clock, self.opened = Clock(), []
         self.results = dict(zip(ADDRESSES[::-1], results, strict=False))
         found = [Address(ip, 80) for ip in self.results]
-        monkeypatch.setattr(dial_module, "resolve", lambda *_, **__: succeed(found))
+        monkeypatch.setattr(
+            dial_module, "resolve", lambda *_, **__: deferLater(self.clock, 0, list, found)
+        )
         monkeypatch.setattr(dial_module, "_connect", self.connect)
         self.outcome = []
         self.dialling = Deferred.fromCoroutine(dial(self.clock, "name", 80))
         self.dialling.addBoth(self.outcome.append)
+        self.clock.advance(0)  # the lookup answers
 
     async def connect(self, reactor, ip, port):
         seconds, accepts = self.results[ip]

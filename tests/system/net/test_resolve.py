@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.protocol import DatagramProtocol
 from twisted.names import dns
@@ -16,6 +15,7 @@ from twisted.names.server import DNSServerFactory
 
 from serfd.protocol.effects import Address
 from serfd.system.net.resolve import ADDRESSES_MAX, SRV_TARGETS_MAX, SRV_WAITS, resolve
+from tests.threads import answer_lookup
 
 
 @pytest.fixture
@@ -283,10 +283,9 @@ def test_silent_name_servers_are_retried_before_a_timeout(hand_turned):
 def test_the_number_of_addresses_of_a_name_is_limited(resolved, reactor):
     class Generous:
         def resolveHostName(self, receiver: Any, name: str) -> None:
-            for number in range(ADDRESSES_MAX + 10):
-                address = f"10.1.{number // 256}.{number % 256}"
-                receiver.addressResolved(IPv4Address("TCP", address, 0))
-            receiver.resolutionComplete()
+            numbers = range(ADDRESSES_MAX + 10)
+            addresses = [f"10.1.{number // 256}.{number % 256}" for number in numbers]
+            answer_lookup(reactor, receiver, name, addresses)
 
     reactor.installNameResolver(Generous())
     assert len(resolved("everybody.org")) == ADDRESSES_MAX

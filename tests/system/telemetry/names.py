@@ -2,14 +2,16 @@
 
 from typing import Any
 
-from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
+
+from tests.threads import answer_lookup
 
 
 class Names:
     """Resolves every name to `addresses`, and counts the lookups; time is that of a `Clock`."""
 
     def __init__(self, clock: Clock, *addresses: str) -> None:
+        self._clock = clock
         self.addresses = list(addresses)
         self.lookups = 0
         self.nameResolver = self
@@ -17,7 +19,4 @@ class Names:
 
     def resolveHostName(self, receiver: Any, name: str) -> None:
         self.lookups += 1
-        receiver.resolutionBegan(None)
-        for address in self.addresses:
-            receiver.addressResolved(IPv4Address("TCP", address, 0))
-        receiver.resolutionComplete()
+        answer_lookup(self._clock, receiver, name, self.addresses)

@@ -85,14 +85,18 @@ def test_a_statsd_that_has_moved_is_found_again(
     names = Names(clock, "127.0.0.77")
     statsd = Statsd(f"statsd:{port}", metrics, names)
     statsd.send([b"elsewhere:1|c\n"])
+    clock.advance(0)
     names.addresses = ["127.0.0.78", "127.0.0.77"]
     clock.advance(LOOK_UP_INTERVAL)
     statsd.send([b"elsewhere:1|c\n"])  # the old address is still among the new ones
+    clock.advance(0)
     names.addresses = ["127.0.0.1"]
     clock.advance(LOOK_UP_INTERVAL - 1)
     statsd.send([b"elsewhere:1|c\n"])
     assert names.lookups == 2
     clock.advance(1)
+    statsd.send([b"elsewhere:1|c\n"])  # it begins the lookup, and does not wait for it
+    clock.advance(0)
     statsd.send([b"a:1|c\n"])
     assert udp.recv(65536) == b"a:1|c\n"
     assert names.lookups == 3
@@ -108,6 +112,7 @@ def test_lines_wait_until_the_name_is_resolved_and_the_oldest_are_dropped(
     for number in range(WAITING_MAX + 5):
         statsd.send([b"%d:1|c\n" % number])
     statsd.send([b"last:1|c\n"] * 2)
+    clock.advance(0)
     assert metrics.counters == {"agent.statsd.dropped": 7}
     assert names.lookups == 1
     assert caplog.messages == [
@@ -116,6 +121,7 @@ def test_lines_wait_until_the_name_is_resolved_and_the_oldest_are_dropped(
     names.addresses = ["127.0.0.1"]
     clock.advance(RETRY_MAX)
     statsd.send([b"a:1|c\n"])
+    clock.advance(0)
     assert udp.recv(65536).startswith(b"8:1|c\n")
     statsd.stop()
 
@@ -128,9 +134,12 @@ def test_lines_that_the_system_refuses_are_counted_and_the_outage_is_logged_once
     statsd = Statsd("broadcast:8125", metrics, names)
     for _ in range(3):
         statsd.send([b"a:1|c\n", b"b:1|c\n"])
+        clock.advance(0)
     assert metrics.counters == {"agent.statsd.dropped": 6}
     names.addresses = ["127.0.0.1"]
     clock.advance(LOOK_UP_INTERVAL)
+    statsd.send([b"a:1|c\n"])  # still to the old address
+    clock.advance(0)
     statsd.send([b"a:1|c\n"])
     assert caplog.messages == [
         "Cannot send metrics to statsd at broadcast:8125, retrying: Permission denied",
@@ -149,8 +158,10 @@ def test_a_socket_that_the_system_refuses_is_reported_and_opened_later(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(socket, "socket", no_socket)
         statsd.send([b"a:1|c\n"])
+        clock.advance(0)
     assert "Too many open files in system" in caplog.text
     clock.advance(RETRY_MAX)
     statsd.send([b"b:1|c\n"])
+    clock.advance(0)
     assert udp.recv(65536) == b"a:1|c\nb:1|c\n"
     statsd.stop()

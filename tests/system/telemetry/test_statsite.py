@@ -211,12 +211,15 @@ def test_a_name_that_does_not_resolve_is_looked_up_again_until_stop(
     assert reactor.names.lookups == 2
 
 
-def test_stop_while_connecting_ends_the_attempts(metrics: Metrics) -> None:
+@pytest.mark.parametrize(
+    ("address", "attempts"), [("10.0.0.1", 1), ("statsite", 0)], ids=["connecting", "looking up"]
+)
+def test_a_stop_ends_the_attempts(metrics: Metrics, address: str, attempts: int) -> None:
     reactor = RefusingReactor()
-    statsite = Statsite("statsite", metrics, reactor)
+    statsite = Statsite(address, metrics, reactor)
     statsite.send([b"a:1|c\n"])
     done: list[object] = []
     statsite.stop().addCallback(done.append)
     assert done
     reactor.pump([1.0] * 60)
-    assert len(reactor.attempts) == 1
+    assert len(reactor.attempts) == attempts

@@ -11,7 +11,7 @@ from socket import AF_INET, SOCK_DGRAM, SOCK_STREAM, socket
 from time import monotonic
 
 import pytest
-from twisted.internet.defer import succeed
+from twisted.internet.task import deferLater
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 
 from serfd.config.checks import CheckSettings
@@ -89,6 +89,13 @@ def test_redirects_are_followed_without_giving_headers_to_another_server(run):
         assert "invalid Location" in run(http=f"{url}/302?mailto:x", **sent).note
 
 
+def resolve_to(addresses, monkeypatch):
+    def resolve(reactor, *_, **__):
+        return deferLater(reactor, 0, list, addresses)
+
+    monkeypatch.setattr("serfd.system.net.dial.resolve", resolve)
+
+
 @pytest.mark.slow
 def test_a_name_is_reached_behind_an_address_that_refuses_and_one_that_is_silent(run, monkeypatch):
     with site() as (url, _), socket() as full, socket() as filling:
@@ -97,7 +104,7 @@ def test_a_name_is_reached_behind_an_address_that_refuses_and_one_that_is_silent
         full.listen(0)
         filling.connect(full.getsockname())
         addresses = [Address(f"127.0.0.{number}", port) for number in (3, 2, 1)]
-        monkeypatch.setattr("serfd.system.net.dial.resolve", lambda *_, **__: succeed(addresses))
+        resolve_to(addresses, monkeypatch)
         found = [(AF_INET, SOCK_STREAM, 0, "", each) for each in addresses]
         monkeypatch.setattr("socket.getaddrinfo", lambda *_, **__: found)
         assert run(http=f"http://localhost:{port}/200") == (PASSING, "200 OK")
@@ -110,7 +117,7 @@ def test_a_name_whose_addresses_all_refuse_at_once_is_reported_like_one_address(
         stopped.bind(("127.0.0.1", 0))
         port = stopped.getsockname()[1]
         addresses = [Address(ip, port) for ip in ("127.0.0.1", "::1")]
-        monkeypatch.setattr("serfd.system.net.dial.resolve", lambda *_, **__: succeed(addresses))
+        resolve_to(addresses, monkeypatch)
         for kind, target, more in [
             ("tcp", "{}", {}),
             ("tcp", "{}", {"tls": True}),

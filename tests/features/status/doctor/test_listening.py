@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 import pytest
-from twisted.internet.defer import succeed
 from twisted.internet.error import ConnectionRefusedError, NoRouteError
+from twisted.internet.task import deferLater
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
@@ -29,7 +29,7 @@ def examine(network, monkeypatch):  # noqa: F811
                 network.callLater(0, factory.clientConnectionFailed, None, Failure(outcome()))
             return SimpleNamespace(disconnect=lambda: None)
 
-        monkeypatch.setattr(Check, "run", lambda _: succeed(Finding(health)))
+        monkeypatch.setattr(Check, "run", lambda _: deferLater(network, 0, Finding, health))
         network.grow(1)
         network.connectTCP = connect
         network.agents[1].registry.register("web", {"port": 8080, "check": check, **instance})
