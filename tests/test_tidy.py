@@ -284,6 +284,18 @@ def test_no_file_imports_from_a_test_file() -> None:
     assert found == []
 
 
+def test_no_test_lets_twisted_call_a_function_in_place_of_a_thread() -> None:
+    """`execute` answers within the call that starts it; use `threads_on` of tests/threads.py."""
+    imported = r"from twisted\.internet\.defer import (?:[\w, ]*|\([^)]*)\bexecute\b"
+    uses = re.compile(rf"{imported}|\bdefer\.execute\b")
+    found = [
+        str(path.relative_to(ROOT))
+        for path in sorted(ROOT.glob("tests/**/*.py"))
+        if uses.search(path.read_text(encoding="utf-8"))
+    ]
+    assert found == []
+
+
 def test_no_file_names_a_path_of_a_developers_machine() -> None:
     folders = [rb"/(?:root|Users|home/[\w.-]+)/"]
     if len(ROOT.parents) > 1:  # examples use short paths such as /app, where a checkout may be too
