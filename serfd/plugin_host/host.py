@@ -28,6 +28,7 @@ from serfd.base.errors import CommandError, ConfigError, SerfdError
 from serfd.base.problems import PluginChange
 from serfd.config.durations import Seconds
 from serfd.events import Event, Query, ServiceEvent
+from serfd.plugin_host.call_order import call_in_order
 from serfd.plugin_host.delivery.plugin_state import RUNNING, PluginState
 from serfd.plugin_host.delivery.runner import PluginRunner
 from serfd.plugin_host.delivery_options import DeliveryOptions
@@ -36,7 +37,7 @@ from serfd.plugin_host.hook_caller import Runtime
 from serfd.plugin_host.hook_calls import LEAVING, SERVICE_CHANGED, HookCall, HookResult, Outcome
 from serfd.plugin_host.interpreter.guest_loop import GuestLoop
 from serfd.plugin_host.loader import without_waiting
-from serfd.plugin_host.loading.building import LoadedPlugin, in_call_order
+from serfd.plugin_host.loading.building import LoadedPlugin
 from serfd.plugin_host.queries import QueryRouter
 from serfd.plugin_host.reload_report import changes_between
 from serfd.system.http.messages import HttpAnswer, HttpRequest, problem
@@ -116,7 +117,7 @@ class PluginHost:
             runner.hide_absence(self._agent)
 
     def start(self) -> Deferred[None]:
-        """Start the plugins in order, without waiting for one to finish before the next.
+        """Start the plugins in order. Only `tryfirst` and `trylast` make one wait for another.
 
         Fires when all starts have ended; never fails. A plugin whose start fails or takes longer
         than `hook_timeout` is started again later, and its events wait for it.
@@ -376,7 +377,8 @@ class PluginHost:
         await self._set_first_tags(
             [new for new in self._to_start() if before.get(new.plugin.name) is not new]
         )
-        await gatherResults(changes + [new.start() for new in _ordered(self._to_start(), "start")])
+        await call_in_order(self._to_start(), "start", self._start, self._hook_timeout, self._clock)
+        await gatherResults(changes)
         self._opener.close_unused()
         self.last_reload = list(changes_between(previous, loaded))
 
@@ -390,6 +392,10 @@ class PluginHost:
     def _to_start(self) -> list[PluginRunner]:
         """Return the runners of the plugins that have yet to start; none once the host stops."""
         return [] if self._stopped else self._not_started()
+
+    def _start(self, runner: PluginRunner, _: float) -> Deferred[None]:
+        """Start a plugin, with its whole `hook_timeout`, unless the host has stopped meanwhile."""
+        return succeed(None) if self._stopped else runner.start()
 
     def _not_started(self) -> list[PluginRunner]:
         return [runner for runner in self.runners() if runner.state is PluginState.LOADED]
@@ -418,9 +424,12 @@ class PluginHost:
             await self._set_first_tags([runner])
 
     async def _prepare_leave(self) -> None:
+        def call(runner: PluginRunner, limit: float) -> Deferred[HookResult]:
+            return runner.request(LEAVING, limit)
+
         await deferLater(self._clock, 0)  # a hook may have called for the leave
-        runners = _ordered(self.runners()[::-1], "leaving")
-        await gatherResults([runner.request(LEAVING, self._hook_timeout / 2) for runner in runners])
+        runners = self.runners()[::-1]
+        await call_in_order(runners, "leaving", call, self._hook_timeout / 2, self._clock)
 
     async def _stop(self) -> None:
         if self._stopped:
@@ -446,7 +455,7 @@ class PluginHost:
         deadline = self._clock.seconds() + limit
         await gatherResults([runner.drain(limit / 2) for runner in leaving])
         left = max(0.0, deadline - self._clock.seconds())
-        await gatherResults([runner.stop(left) for runner in _ordered(leaving[::-1], "stop")])
+        await call_in_order(leaving[::-1], "stop", PluginRunner.stop, left, self._clock)
 
 
 def _http_answer(result: HookResult) -> HttpAnswer | None:
@@ -458,10 +467,3 @@ def _http_answer(result: HookResult) -> HttpAnswer | None:
             return problem(504, "the plugin did not answer in time")
         case Outcome.FAILED | Outcome.CRASHED:
             return problem(503, "the plugin is not running or has failed: see serfd's log")
-
-
-def _ordered(runners: Sequence[PluginRunner], hook: str) -> list[PluginRunner]:
-    """Return the runners in the order in which `hook` is called; those without it come last."""
-    by_name = {runner.plugin.name: runner for runner in runners}
-    first = in_call_order([runner.plugin for runner in runners], hook)
-    return [by_name.pop(plugin.name) for plugin in first] + list(by_name.values())

@@ -253,8 +253,7 @@ def first_tags_of(plugin: LoadedPlugin) -> Mapping[str, str]:
 def in_call_order(plugins: Iterable[LoadedPlugin], hook: str) -> list[LoadedPlugin]:
     """Return the plugins that implement `hook`, in order; `tryfirst` and `trylast` change it."""
     by_name = {plugin.name: plugin for plugin in plugins if hook in plugin.hooks}
-    options = [plugin.hooks[hook].options for plugin in by_name.values()]
-    if not any(marks["tryfirst"] or marks["trylast"] for marks in options):
+    if not any(plugin.hooks[hook].order_mark for plugin in by_name.values()):
         return list(by_name.values())
     manager = new_manager()
     # pluggy calls the last one registered first.

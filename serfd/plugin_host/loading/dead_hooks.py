@@ -1,4 +1,4 @@
-"""Finds functions that look like hooks, but that serfd never calls.
+"""Finds functions that look like hooks but that serfd never calls, and marks without effect.
 
 The results are warnings for the plugin's author.
 """
@@ -13,7 +13,10 @@ from types import FunctionType, ModuleType
 
 from serfd.plugin_host.api.specs import HOOKS
 from serfd.plugin_host.loading.checking import Definition, hook_like, hook_options, why_unmarked
+from serfd.plugin_host.loading.hooks import order_mark
 
+_ORDERED_HOOKS = frozenset({"first_tags", "start", "leaving", "stop", "query"})
+"""The hooks that serfd calls for all plugins together, so that the calls have an order."""
 _LOOKS_UP_NAMES = re.compile(rb"getattr|getmembers|methodcaller|__dict__|\b(globals|locals|vars)\(")
 """Matches code that may call a function without spelling out its name."""
 
@@ -26,6 +29,7 @@ def dead_hooks(definition: Definition, module: ModuleType | None, content: bytes
     """
     hidden = hidden_hooks(definition)
     warnings = [*hidden.values(), *_unmarked(definition, HOOKS.keys() - hidden.keys())]
+    warnings += _ignored_marks(definition)
     if module is not None and content:
         warnings += _outside(definition, module)
         tree = ast.parse(content)
@@ -86,6 +90,21 @@ def _unmarked(definition: Definition, names: Iterable[str]) -> Iterator[str]:
             yield f"method {what}"
         elif _is_from(function, definition):  # an imported one may have that name by chance
             yield f"function {what}"
+
+
+def _ignored_marks(definition: Definition) -> Iterator[str]:
+    """Yield a warning for each `tryfirst` or `trylast` on a hook whose calls have no order."""
+    for name in dir(definition):
+        options = hook_options(inspect.getattr_static(definition, name))
+        if options is None:
+            continue
+        hook = options["specname"] or name
+        mark = order_mark(options)
+        if mark and hook in HOOKS and hook not in _ORDERED_HOOKS:
+            yield (
+                f"{mark} has no effect on {hook}, where no plugin waits for another; put steps "
+                "that need an order into one plugin"
+            )
 
 
 def _outside(definition: Definition, module: ModuleType) -> Iterator[str]:

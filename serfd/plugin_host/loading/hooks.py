@@ -27,6 +27,7 @@ class Hook:
         *aliases, implementation = caller.get_hookimpls()
         self.options: Mapping[str, Any] = implementation.opts
         """The options of its `@hookimpl`, such as `tryfirst`."""
+        self.order_mark = order_mark(self.options)
         if aliases or not _is_plain(implementation):
             caller = keyword_caller(caller.name, implementation.function)
         self._caller = caller
@@ -43,6 +44,13 @@ class Hook:
         if self._returns_list:
             return result[0] if result else None
         return result
+
+
+def order_mark(options: Mapping[str, Any]) -> str:
+    """Return which of `tryfirst` and `trylast` pluggy follows in these options; "" if neither."""
+    if options["trylast"]:
+        return "trylast"
+    return "tryfirst" if options["tryfirst"] else ""
 
 
 def hooks_of(plugin: object, name: str) -> dict[str, Hook]:
