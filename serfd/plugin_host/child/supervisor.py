@@ -76,9 +76,8 @@ class Child:
         """Start a process, which imports and checks the plugin. Raises ConfigError."""
         found = self.found
         self._services = _Services(self._node)
-        spawn = self._spawn or partial(ChildProcess, self._node.reactor, template=template)
         try:
-            self.process = spawn(found.name, self._services, self._process_ended)
+            self.process = self._new_process(template)
         except OSError as error:
             raise UnavailableError(f"plugin {found.name!r}: no process: {error}") from None
         self.is_alive = True
@@ -146,6 +145,21 @@ class Child:
         if self.is_alive:
             self.may_end = True
             self.process.end()
+
+    def _new_process(self, template: Template | None) -> Process:
+        """Fork a process from the template, or else start a fresh interpreter. Raises OSError."""
+        name = self.found.name
+        spawn = self._spawn or partial(ChildProcess, self._node.reactor)
+        if template is not None:
+            try:
+                return ChildProcess(
+                    self._node.reactor, name, self._services, self._process_ended, template
+                )
+            except OSError as error:
+                # A fork may exist although the template has not reported it. Its sockets are
+                # closed by now, which ends it, and the next process gets new ones.
+                log.warning("plugin %s: starting a new interpreter; no fork: %s", name, error)
+        return spawn(name, self._services, self._process_ended)
 
     def _load(self, step: str, method: str, *args: object, blocking: bool) -> Deferred[Any]:
         """Ask the process for a step of loading, under `load_max`; `step` names it in the log."""

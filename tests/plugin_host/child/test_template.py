@@ -99,3 +99,37 @@ def test_the_pid_of_a_plugin_moves_no_column_of_serfctl_plugins(daemon, tmp_path
     lines = run(SERFCTL, "plugins", f"-rpc-addr={daemon.rpc_addr}").stdout.splitlines()
     words = lines[1].split()
     assert (words[0], words[2].isdigit(), words[-2:]) == ("a", True, ["pid", str(pid)])
+
+
+DIES_IN_A_FORK = """
+import os, signal, sys
+
+def die(*_):
+    os.kill(os.getpid(), signal.SIGKILL)
+
+if "template" in sys.orig_argv:
+    {victim} = die
+"""
+
+
+@pytest.mark.parametrize("victim", ["os.fork", "os.waitpid"], ids=["before", "after"])
+def test_plugins_get_new_interpreters_if_the_template_dies_in_a_fork(
+    victim, agents, tmp_path, monkeypatch
+):
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/sitecustomize.py").write_text(DIES_IN_A_FORK.format(victim=victim))
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "site"))
+    (tmp_path / "plugins.d").mkdir()
+    for name in "ab":
+        (tmp_path / f"plugins.d/{name}.py").write_text(PLUGIN)
+    daemon = agents.start("serfd", "n1", f"--drop-in-dir={tmp_path / 'plugins.d'}")
+    daemon.wait_for_log("plugin b: loaded")
+    assert "plugin a: loaded" in daemon.log()
+    pids = {take_report(tmp_path, name)["pid"] for name in "ab"}
+    until("no other process runs", lambda: set(filter(is_running, children_of(daemon.pid))) == pids)
+    assert "plugin a: starting a new interpreter" in daemon.log()
+    assert "[ERR]" not in daemon.log()
+
+
+def is_running(pid):
+    return bool(Path(f"/proc/{pid}/cmdline").read_bytes())
