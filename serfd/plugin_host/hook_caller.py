@@ -92,7 +92,7 @@ class HookCaller:
             f"[plugins.{plugin.name}]", runtime.opener, self._run_port_callback, self.clock
         )
         plugin.agent._ports = self._ports
-        plugin.agent.as_task = self._as_task
+        plugin.agent._start_task = self._as_task
         self.failed: Callable[[str], None] = tally.failed
         self.judge_function: Callable[..., None] = tally.judge_function
         plugin.agent._count_failure = tally.failed

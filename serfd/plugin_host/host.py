@@ -313,7 +313,7 @@ class PluginHost:
         Raises ConfigError if the journal of a durable plugin cannot be opened.
         """
         mailbox = self._options.mailbox_for(plugin, old)
-        plugin.agent.ask_plugin = self._http_requested
+        plugin.agent._ask_plugin = self._http_requested
         new = PluginRunner(
             plugin,
             mailbox,

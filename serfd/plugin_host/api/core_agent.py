@@ -6,7 +6,7 @@ in which the plugin runs. The public docstrings are the text of the plugin API's
 """
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial, wraps
 from pathlib import Path
@@ -73,8 +73,11 @@ class CorePluginAgent(ClusterAgent):
         self._subscriptions = Subscriptions()
         self._topics = PluginTopics(agent, plugin)
         self._threads = PluginThreads(agent, plugin)
-        # The next three are only declared here; the plugin's host sets them.
-        self._ports: PluginPorts
+        # The plugin's host sets the next three after the plugin's `__init__`.
+        self._ports: PluginPorts | None = None
+        self._start_task: Callable[[Awaitable[Any]], Deferred[Any]] | None = None
+        self._ask_plugin: Callable[[str, HttpRequest], Deferred[HttpAnswer | None]] | None = None
+        # The next two are only declared here; the host sets them too.
         self._options: Any  # the `PluginOptions`, from before the plugin's `__init__`
         self._script_link: Callable[[], Any]  # returns the `ScriptLink`, from `start` on
         self._has_warned_of_sleep = False
@@ -411,6 +414,8 @@ class CorePluginAgent(ClusterAgent):
 
         Raises ConfigError if the address is invalid or not available, or a file of `tls` unusable.
         """
+        if self._ports is None:
+            raise _too_early("listen")
         mode = 0o600 if mode is None else mode
         return self._ports.listen(where, factory, mode=mode, group=group, tls=tls)
 
@@ -420,6 +425,8 @@ class CorePluginAgent(ClusterAgent):
         `received(data, source)` is called for each datagram; the result's `send(data, to)` sends
         one. The rest is as in `listen`.
         """
+        if self._ports is None:
+            raise _too_early("listen_udp")
         return self._ports.listen_udp(where, received)
 
     @property
@@ -427,11 +434,25 @@ class CorePluginAgent(ClusterAgent):
         """Twisted's reactor, for plugins that connect to other programs."""
         return self._agent.reactor
 
-    ask_plugin: "Callable[[str, HttpRequest], Deferred[HttpAnswer | None]]"
-    """Passes a request to the `http_request` hook of the named plugin; no rights are checked."""
+    def ask_plugin(self, name: str, request: HttpRequest) -> "Deferred[HttpAnswer | None]":
+        """Pass a request to the `http_request` hook of the named plugin; no rights are checked."""
+        if self._ask_plugin is None:
+            raise _too_early("ask_plugin")
+        return self._ask_plugin(name, request)
 
-    as_task: "Callable[[Any], Deferred[Any]]" = staticmethod(Deferred.fromCoroutine)
-    """Starts a coroutine as `Deferred.fromCoroutine` does, but so that it may use asyncio."""
+    # Without quotes around its result, `reports_unawaited_failures` passes over this method. A
+    # plugin may keep a task that has failed for any time before it awaits it.
+    def as_task[T](self, coro: Awaitable[T]) -> Deferred[T]:
+        """Start a coroutine as `Deferred.fromCoroutine` does, but so that it may use asyncio.
+
+        A plugin's `__init__` may keep this method, but a call there raises RuntimeError. The same
+        holds for `listen`, `listen_udp` and `ask_plugin`.
+        """
+        if self._start_task is None:
+            if isinstance(coro, Coroutine):
+                coro.close()  # or Python would also warn that it was never awaited
+            raise _too_early("as_task")
+        return self._start_task(coro)
 
     def follow_services(
         self, listener: Callable[[ServiceEvent], None], *, updates: bool = False
@@ -519,6 +540,12 @@ def retries_of(agent: CorePluginAgent, call_again: Callable[[], object]) -> Retr
     """Return the `Retries` for one of a plugin's functions; `call_again` repeats the call."""
     # This is no method of the agent, because that would make it part of the plugin API.
     return Retries(Timer.in_plugin(agent, call_again), Failures(agent._subscriptions))
+
+
+def _too_early(method: str) -> RuntimeError:
+    return RuntimeError(
+        f"agent.{method}() was called before the plugin has started; call it in the hook start"
+    )
 
 
 @dataclass(frozen=True)

@@ -67,7 +67,7 @@ class ChildCaller:
         # The child uses these four attributes through its proxy.
         self.failed = self._tally.failed
         self.judge_function = self._tally.judge_function
-        self.ask_plugin = self._plugin.agent.ask_plugin
+        self.ask_plugin = self._plugin.agent._ask_plugin
         self.script_link = self._plugin.agent._script_link
         self._child.ended = self._ended
         self._child.doing = self._doing

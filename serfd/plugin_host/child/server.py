@@ -208,7 +208,7 @@ class PluginServer:
         agent = self.plugin.agent
         agent.hook_timeout = hook_timeout
         ChildOutput.stay_within(hook_timeout)
-        agent.ask_plugin = partial(self.bridge.call, host, "ask_plugin")
+        agent._ask_plugin = partial(self.bridge.call, host, "ask_plugin")
         agent._script_link = partial(self.bridge.call, host, "script_link")
         self._tally = _ToldTally(partial(self.bridge.tell, host), self._runtime, self._report)
         self._caller = HookCaller(self.plugin, self._runtime, self._tally, self._report)

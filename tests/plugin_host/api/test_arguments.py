@@ -61,7 +61,7 @@ def test_every_argument_of_every_method_refuses_wrong_types(cluster, agent, both
     tried = set()
     for part in parts:
         for name, function in inspect.getmembers(type(part), inspect.isfunction):
-            if name.startswith("_") or name == "as_task":
+            if name.startswith("_"):
                 continue
             for each in list(inspect.signature(function).parameters.values())[1:]:
                 if (
