@@ -2,8 +2,9 @@
 
 A wrong value that gets past the method it was given to fails far from its cause, or on other
 members. So it is refused at the call. Only what the manual names is converted: text for a payload,
-a status, a number or a duration, and one string for a list. Bytes, a path or a status may stand for
-text, because the API itself hands those out.
+a status, a number or a duration, one string for a list, pairs for a dict, and None for a payload or
+for an argument that is empty by default. Bytes, a path or a status may stand for text, because the
+API itself hands those out.
 
 The classes of the plugin API use this as a decorator. At a method's first call, each annotation is
 turned into a conversion, which returns the value in the wanted type, or raises.
@@ -82,6 +83,8 @@ class _Parameter(NamedTuple):
         try:
             return self.convert(value)
         except _Refused as refused:
+            if value is None and not self.default:  # such as "" or (); `Parameter.empty` is true
+                return self.default
             raise ArgumentError(
                 f"{self.label}{refused.place} is {_described(refused.value)}, "
                 f"expected {refused.expected}"
@@ -185,6 +188,8 @@ def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
         options = [
             _conversion(part, is_duration=is_duration) for part in parts if part is not NoneType
         ]
+        if [get_origin(part) for part in parts] == [Mapping, Iterable]:
+            return partial(_mapping_or_pairs, *options)
         return partial(_any_of, options, parts)
     if origin is Literal:
         return partial(_choice, parts)
@@ -229,6 +234,8 @@ def _text(value: object) -> str:
 
 
 def _bytes(value: object) -> bytes:
+    if value is None:
+        return b""
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if isinstance(value, str):
@@ -344,12 +351,27 @@ def _pair(value: object) -> object:
 
 
 def _mapping(convert_key: _Convert, convert: _Convert, value: object) -> object:
-    if not isinstance(value, Mapping):
-        raise _Refused(value, "a dict")
+    given = value if isinstance(value, Mapping) else _as_dict(value)
     return {
         _at("'s key", convert_key, key): _at(f"[{key!r}]", convert, item)
-        for key, item in value.items()
+        for key, item in given.items()
     }
+
+
+def _as_dict(value: Any) -> dict[object, object]:
+    """Do as `dict` does, but refuse strings as pairs: `["db"]` would become `{"d": "b"}`."""
+    with suppress(TypeError, ValueError):
+        if hasattr(value, "keys"):
+            return dict(value)
+        pairs = list(value)
+        if not any(isinstance(pair, str | bytes) for pair in pairs):
+            return dict(pairs)
+    raise _Refused(value, "a dict")
+
+
+def _mapping_or_pairs(convert_mapping: _Convert, convert_pairs: _Convert, value: object) -> object:
+    """Keep pairs as pairs where the type names both, because they may repeat a key."""
+    return convert_mapping(value) if isinstance(value, Mapping) else convert_pairs(value)
 
 
 def _any_of(options: Sequence[_Convert], kinds: tuple[object, ...], value: object) -> object:

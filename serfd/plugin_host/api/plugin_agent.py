@@ -37,8 +37,9 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
 
     All results are plain values or Deferreds, which a coroutine awaits. A command that
     the cluster refuses fails with CommandError. An invalid argument raises ValueError immediately.
-    Text is accepted for a payload, a status, a number or a duration (`"5s"`), and one string for a
-    list of strings.
+    Text is accepted for a payload, a status, a number or a duration (`"5s"`), one string for a
+    list of strings, and pairs for a dict. None is accepted for a payload, and for any argument that
+    is empty by default.
     """
 
     if TYPE_CHECKING:

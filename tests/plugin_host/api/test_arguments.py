@@ -87,10 +87,12 @@ def test_every_argument_of_every_method_refuses_wrong_types(cluster, agent, both
         (lambda it: it.sleep(math.nan), "seconds is nan, expected a number of seconds"),
         (lambda it: it.join(["a", 5]), r"addresses\[1\] is 5"),
         (lambda it: it.user_event(None), "name is None"),
-        (lambda it: it.services(None), "name is None, expected a string"),
-        (lambda it: it.user_event("deploy", None), "payload is None, expected bytes"),
+        (lambda it: it.update_tags(None), "tags is None, expected a dict"),
+        (lambda it: it.drain(timeout=None), "timeout is None, expected seconds"),
         (lambda it: it.history(limit=math.inf), "limit is inf, expected a whole number"),
-        (lambda it: it.members(tags=[("role", "web")]), "tags is of type list, expected a dict"),
+        (lambda it: it.members(tags=["db"]), "tags is of type list, expected a dict"),
+        (lambda it: it.members(tags=[("a", "b", "c")]), "tags is of type list, expected a dict"),
+        (lambda it: it.update_tags([("load", 1)]), r"tags\['load'\] is 1, expected a string"),
         (lambda it: it.registry.register("db", ServiceSettings()), "table is of type ServiceS"),
         (lambda it: it.members(status="well"), "status 'well', expected alive"),
         (lambda it: it.registry.report("shop", 0), r"report\(\): status is 0"),
@@ -133,3 +135,27 @@ def test_values_that_are_close_enough_keep_working(cluster, agent):
     tags = cluster.member("n1", seen_by="n2").tags
     assert (tags["raw"], tags["path"], "role" in tags) == ("bytes", "/srv", False)
     assert cluster.plugin().events == [("deploy", b"1")]
+
+
+def test_none_stands_for_a_payload_and_for_an_argument_that_is_empty_by_default(cluster, agent):
+    assert agent.services(None) == agent.services() != []
+    assert agent.members(tags=None) == agent.members()
+    assert agent.coordinate(None) == agent.coordinate()
+    agent.user_event("deploy", None)
+    agent.ask_member("n2", None, topic=None)
+    agent.update_tags({"zone": "a"}, delete=None)
+    cluster.settle()
+    assert cluster.plugin().events == [("deploy", b"")]
+    assert cluster.member("n1", seen_by="n2").tags["zone"] == "a"
+
+
+def test_pairs_stand_for_a_dict(cluster, agent):
+    agent.update_tags(zip(["zone", "role"], ["a", None], strict=True))
+    agent.registry.register("db", [("port", 5432)])
+    agent.user_event("deploy", tags=[["zone", "a"]])
+    cluster.settle()
+    assert "role" not in agent.tags
+    assert [member.name for member in agent.members(tags={"zone": "a"}.items())] == ["n1"]
+    assert agent.tags_room([("a", "b")]) == agent.tags_room({"a": "b"})
+    assert [instance.service.port for instance in agent.services("db")] == [5432]
+    assert cluster.plugin().events == [("deploy", b"")]
