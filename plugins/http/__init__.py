@@ -179,7 +179,7 @@ class Plugin:
 
     @hookimpl
     def start(self) -> None:
-        """Listen. Raises ConfigError if an address is not available."""
+        """Listen. Raises ConfigError if an address is not available, or `tls` unusable."""
         agent = self._agent
         settings = self._settings
         access = Access(agent.plugin, agent.name, self._rules)

@@ -183,6 +183,8 @@ class Loader:
     refused: Callable[[Refusal], None] | None = None
     """Gets each file of `drop_in_dir` that cannot be loaded. Such a file is then left out, or its
     plugin of `held` or `failed` is returned. By default it is an error like any other."""
+    is_start: bool = False
+    """Whether the daemon is starting, as opposed to reloading or checking its configuration."""
     files: Sequence[str] = ()
     """The files and directories of the configuration, so that an error names its line."""
 
@@ -333,10 +335,24 @@ class Loader:
             )
         if options.own_process == guessed_own_process:
             prepared.options = options
-            return prepared
-        if not isinstance(prepared, Prepared):
-            prepared.discard()
-        return await self._prepare(found, table, options)
+        else:
+            if not isinstance(prepared, Prepared):
+                prepared.discard()
+            prepared = await self._prepare(found, table, options)
+        await self._check_tls_files(prepared)
+        return prepared
+
+    async def _check_tls_files(self, prepared: Prepared | Child) -> None:
+        try:
+            if isinstance(prepared, Prepared):
+                check_tls_files(prepared.found, prepared.settings)
+            else:
+                await prepared.ask("check_tls_files", blocking=self._blocking)
+        except ConfigError:
+            # A member must start without a certificate, which it may have yet to fetch. The plugin
+            # reads the files again in its hook `start`, which fails until they can be used.
+            if not self.is_start:
+                raise
 
     async def _keep_if_possible(
         self, found: Found, table: Mapping[str, Any], options: PluginOptions

@@ -177,6 +177,10 @@ class PluginServer:
         self._has_started_threads = threading.active_count() > threads
         return self._prepared.setting_names
 
+    def check_tls_files(self) -> None:
+        """After `prepare`, raise ConfigError if a TLS file of the settings cannot be used."""
+        check_tls_files(self._prepared.found, self._prepared.settings)
+
     def build(
         self, state_root: Path | None
     ) -> tuple[dict[str, Any], list[str], tuple[ServiceRule, ...], list[str], bool, bool]:

@@ -32,7 +32,6 @@ from serfd.plugin_host.loading.dead_hooks import dead_hooks
 from serfd.plugin_host.loading.finding import Found, InstalledPlugin, PluginFile, run_plugin_code
 from serfd.plugin_host.loading.hooks import Hook, hooks_of, new_manager
 from serfd.plugin_host.loading.options import PluginOptions, read_options
-from serfd.plugin_host.loading.tls_files import check_tls_files
 from serfd.plugin_host.loading.traits import Traits
 from serfd.system.logs.setup import collect_all_fields
 
@@ -164,7 +163,6 @@ def prepare(found: Found, table: Mapping[str, Any], options: PluginOptions) -> P
     for warning in warnings:
         log.warning("plugin %s: %s", name, warning)
     settings = typed_settings(name, definition, table)
-    check_tls_files(found, settings)
     make = (
         constructor(name, definition, settings)
         if isinstance(definition, type)

@@ -1,4 +1,4 @@
-"""Reads the TLS files that a plugin's settings name, before a start or a reload changes anything.
+"""Reads the TLS files that a plugin's settings name, before a reload changes anything.
 
 An operator removes an authority while the certificate and its key do not match. If the reload went
 on, the plugin's port would keep its old files, and admit that authority's clients.
@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct, structs
 
+from serfd.base.errors import InvalidTable
 from serfd.config.settings import TlsFiles
 from serfd.plugin_host.loading.finding import Found
 from serfd.system.net.load_tls import check_tls, import_tls
@@ -24,7 +25,16 @@ def names_tls_files(table: object) -> bool:
 
 
 def check_tls_files(found: Found, settings: Struct | None) -> None:
-    """Raise ConfigError if a setting of the type `TlsFiles` names a file that cannot be used."""
+    """Raise ConfigError if a setting of the type `TlsFiles` names a file that cannot be used.
+
+    The settings of a bundled plugin that is a TLS client have the method `check_ca_file` instead.
+    """
+    check_ca_file = getattr(settings, "check_ca_file", None)
+    if found.is_bundled and check_ca_file is not None:
+        try:
+            check_ca_file()
+        except ValueError as error:
+            raise InvalidTable(f"plugin {found.name!r}: {error}", "ca_file") from error
     for value in () if settings is None else structs.astuple(settings):
         if not isinstance(value, TlsFiles):
             continue

@@ -1,8 +1,11 @@
-"""A reload reads a plugin's TLS files first, and changes nothing if one cannot be used."""
+"""A plugin's TLS file that cannot be used stops a reload, but not the member's start."""
+
+import re
+from pathlib import Path
 
 import pytest
 
-from serfd.hooks import ConfigError, Struct, TlsFiles, hookimpl
+from serfd.hooks import ConfigError, Status, Struct, TlsFiles, hookimpl
 from tests.certificates import DAY, Authority
 from tests.plugins.agents import built
 
@@ -52,3 +55,29 @@ def test_a_users_plugin_may_make_its_certificate_when_it_starts(serf_cluster, tm
     tls = {"certificate": str(tmp_path / "own.crt"), "private_key": str(tmp_path / "own.key")}
     serf_cluster(1).load(Issuer, tls=tls)
     assert (tmp_path / "own.crt").exists()
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+@pytest.mark.parametrize("key", ["certificate", "private_key", "client_authority"])
+def test_a_member_starts_without_a_file_of_http_and_serves_once_that_exists(
+    serf_cluster, tls, tmp_path, key, own_process
+):
+    tls["client_authority"] = str(tmp_path / "authority.crt")
+    cluster = serf_cluster(2)
+    cluster.load("http", tls=tls, own_process=own_process)
+    hidden = Path(tls[key]).rename(tmp_path / "hidden")
+    with cluster.errors_allowed():
+        cluster.restart("n1")
+        assert cluster.member("n1", seen_by="n2").status is Status.ALIVE
+        [problem] = cluster.problems()
+        assert "plugin http is failing" in problem.cause
+        assert re.search(f"{key} .*: No such file", problem.cause)
+        with pytest.raises(ConnectionRefusedError):
+            cluster.connect("127.0.0.1:7380")
+        with pytest.raises(ConfigError, match=key):
+            cluster.reload("http")
+    hidden.rename(tls[key])
+    cluster.reload("http")
+    assert cluster.stats("http").state == "running"
+    assert cluster.problems() == []
+    cluster.connect("127.0.0.1:7380")

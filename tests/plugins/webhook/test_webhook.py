@@ -445,6 +445,27 @@ def test_a_reload_reads_the_ca_file_again(serf_cluster, receiver, tmp_path):
     assert [post["event"] for post in receiver.posts()] == ["member-join"]
 
 
+def test_a_member_starts_without_the_ca_file_and_posts_once_that_exists(
+    serf_cluster, receiver, tmp_path
+):
+    authority = Authority(tmp_path)
+    receiver.socket = _encrypted(receiver.socket, *authority.sign("r", "127.0.0.1"))
+    cluster = serf_cluster(1)
+    url = f"https://{receiver.address}"
+    cluster.load("webhook", url=url, ca_file=str(authority.file), events=["user"])
+    hidden = authority.file.rename(tmp_path / "hidden")
+    with cluster.errors_allowed():
+        cluster.restart("n1")
+        cluster.user_event("deploy")
+        [problem] = cluster.problems()
+        assert f"ca_file: cannot use {authority.file}" in problem.cause
+        assert receiver.posts() == []
+    hidden.rename(authority.file)
+    cluster.run(60)
+    assert [post["event"] for post in receiver.posts()] == ["user"]
+    assert cluster.problems() == []
+
+
 # Secrets and invalid settings
 
 
