@@ -35,11 +35,10 @@ log = logging.getLogger("serfd.hooks.hook_caller")
 class PluginAgent(CorePluginAgent, FullClusterAgent):
     """The node as one plugin sees it; `serfd.hooks.Agent`.
 
-    All results are plain values or Deferreds, which a coroutine awaits. A command that
+    Results are plain values or Deferreds, which a coroutine awaits. A command that
     the cluster refuses fails with CommandError. An invalid argument raises ValueError immediately.
     Text is accepted for a payload, a status, a number or a duration (`"5s"`), one string for a
-    list of strings, and pairs for a dict. None is accepted for a payload, and for any argument that
-    is empty by default.
+    list, pairs for a dict, and None for empty defaults.
     """
 
     if TYPE_CHECKING:
