@@ -496,6 +496,7 @@ def test_a_reload_interrupted_by_a_crash_is_repeated_after_the_restart(generated
     later.start()
     one.cluster.run(0)
     one.programs.one().done.callback(exited())
+    one.cluster.run(0)
     assert one.others == set()
     last = one.another()
     last.start()

@@ -5,6 +5,7 @@
 | `story.py` | draws the steps of a story, and plays a series of seeds |
 | `fleet.py` | the daemons, which can be started, stopped and reloaded without waiting |
 | `machine.py` | their threads and processes, which answer after seeded delays |
+| `snapshots.py` | their snapshots, which are real files |
 | `hooks.py` | the plugin, and the ways in which it misbehaves |
 | `record.py` | what has happened, which is all that the judges see |
 | `kept.py`, `in_order.py`, `silence.py`, `hold_ups.py` | the judges of one invariant each |

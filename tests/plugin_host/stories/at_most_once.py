@@ -74,7 +74,7 @@ def needless_listings(record):
 
 def _is_unsynced(life, event):
     is_recent = life.ended - life.accepted[event] <= SYNC_WITHIN
-    return is_recent and (life.has_lost_power or life.has_lost_writes)
+    return (is_recent and life.has_lost_power) or life.may_have_lost(event)
 
 
 def _is_missed(record, lives, event):

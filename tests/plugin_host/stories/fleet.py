@@ -12,7 +12,7 @@ from random import Random
 from tempfile import TemporaryDirectory
 from unittest import mock
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
 from serfd.agent.view.may_act import ALONE_TIME, may_be_cut_off
@@ -40,6 +40,7 @@ from tests.plugin_host.stories.record import (
     Status,
     Wait,
 )
+from tests.plugin_host.stories.snapshots import open_snapshot, restore_snapshot
 
 STATUS_INTERVAL = 2
 
@@ -91,6 +92,7 @@ class Fleet(ExitStack):
         self.record = Record(setup, lambda: self.sim.now)
         self.hooks = Hooks(self.record)
         self._daemons, self._lives, self._reloading, self._errors = {}, {}, set(), []
+        self._snapshots = {}
         self._folder = Path(self.enter_context(TemporaryDirectory(prefix="serfd-")))
         (self._folder / "plugins").mkdir()
         files = PluginFiles(self._folder, self._folder / "plugins", [])
@@ -189,6 +191,8 @@ class Fleet(ExitStack):
 
     def start(self, member):
         self.record.note(member, "STARTS")
+        if self.setup.has_snapshots:
+            restore_snapshot(self.sim, member, self._folder / member / "snapshot")
         self.sim.restart(member, rejoin=False)
         self._run_daemon(member)
 
@@ -327,10 +331,16 @@ class Fleet(ExitStack):
         return StoryMachine(self.sim, process, slow_share=self.setup.slow_share)
 
     def _joining(self, agent):
+        if self.setup.has_snapshots:  # the agent exists now, and its plugins do not yet
+            path = self._folder / agent.name / "snapshot"
+            self._snapshots[agent.name] = open_snapshot(self.sim, agent, path)
         return Joining(agent, self)
 
     def _close(self, member):
-        return self._daemons[member].close()
+        closing = [self._daemons[member].close()]
+        if self.setup.has_snapshots:
+            closing.append(self._snapshots[member].close())
+        return gatherResults(closing)
 
     def _end(self, member, down_for=None):
         self.record.note(member, "has ended")
@@ -340,6 +350,8 @@ class Fleet(ExitStack):
             call.ended = min(call.ended, life.ended)
         daemon.reactor.hold()  # the commands that fail in `end` may set timers
         daemon.end()
+        if self.setup.has_snapshots:
+            self._snapshots[member].abandon()
         for plugin in daemon.plugins:
             as_built(plugin).forget()
         if down_for is not None:

@@ -3,32 +3,23 @@
 from collections import Counter
 from math import inf
 
-from twisted.internet.defer import gatherResults
-
 from serfd.config.load import load
-from serfd.protocol.effects import WriteSnapshot
-from serfd.system.storage.snapshot_file import SnapshotFile
 from tests.plugin_host.stories.disk import Disk, Syncs
-from tests.plugin_host.stories.fleet import Fleet, Joining
+from tests.plugin_host.stories.fleet import Fleet
 from tests.plugin_host.stories.hooks import PLUGIN
 from tests.plugin_host.stories.machine import StoryMachine
 from tests.plugin_host.stories.record import FullDisk
 
 
 class HostFleet(Fleet):
-    """The snapshots are real files here, which the daemons write as late as real ones do."""
+    """Each member's state directory is on a `Disk`."""
 
     def __init__(self, setup, seed):
         self._syncs = Syncs()
-        self._disks, self._snapshots, self._boots = {}, {}, Counter()
+        self._disks, self._boots = {}, Counter()
         self._shutting_down = set()
         super().__init__(setup, seed)
         self.push(self._syncs)
-
-    def start(self, member):
-        text = (self._disks[member].folder / "snapshot").read_text()
-        self.sim.interpreter.snapshots[member] = text.split("\n")[:-1]
-        super().start(member)
 
     def reboot(self, member, *, down_for):
         self._shutting_down.add(member)
@@ -85,40 +76,10 @@ class HostFleet(Fleet):
         machine.boot_id = self._lives[process.key].boot = f"boot {self._boots[process.key]}"
         return machine
 
-    def _joining(self, agent):
-        self._open_snapshot(agent)
-        return Joining(agent, self)
-
-    def _open_snapshot(self, agent):
-        def take_effects():
-            effects = take()
-            for effect in effects:
-                if isinstance(effect, WriteSnapshot):
-                    (file.replace if effect.replace else file.append)(effect.lines)
-                    if effect.sync:
-                        file.flush(sync=True)
-            return effects
-
-        path = self._disks[agent.name].folder / "snapshot"
-        file = SnapshotFile(str(path), agent.reactor, agent.in_thread, agent.metrics)
-        agent.event_intake.snapshot_file = self._snapshots[agent.name] = file
-        # The node has written its first lines already.
-        stored, lines = file.lines(), self.sim.interpreter.snapshots[agent.name]
-        if lines[: len(stored)] == stored:
-            file.append(lines[len(stored) :])
-        else:
-            file.replace(lines)
-        node = self.sim.processes[agent.name].node
-        take, node.take_effects = node.take_effects, take_effects
-
-    def _close(self, member):
-        return gatherResults([self._snapshots[member].close(), super()._close(member)])
-
     def _end(self, member, down_for=None):
         life, disk = self._lives[member], self._disks[member]
         if life.is_killed or life.stopping_at == inf:
             with disk.frozen():
-                self._snapshots[member].abandon()
                 super()._end(member, down_for)
         else:
             super()._end(member, down_for)

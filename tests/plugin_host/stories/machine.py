@@ -5,7 +5,7 @@ from functools import partial
 from random import Random
 from unittest import mock
 
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred
 
 from serfd.system.storage.wait_budget import WAIT_MAX, WaitBudget
 from serfd.testing.virtual_machine import VirtualMachine, VirtualThreads
@@ -48,12 +48,13 @@ class _Threads(VirtualThreads):
         """The number of slow calls that have not been made yet."""
 
     def run(self, pool, function, /, *args, **kwargs):
+        run = partial(super().run, pool, function, *args, **kwargs)
         if self._rng.random() >= self._slow_share:
-            return super().run(pool, function, *args, **kwargs)
+            return run()
 
         def finish():
             self.held_up -= 1
-            self.work(partial(function, *args, **kwargs)).chainDeferred(answer)
+            run().chainDeferred(answer)
 
         answer = Deferred()
         self.held_up += 1
@@ -62,4 +63,4 @@ class _Threads(VirtualThreads):
 
     def work(self, call):
         with self._disk_in_use():
-            return execute(call)
+            return call()

@@ -7,6 +7,7 @@ from math import inf
 from typing import NamedTuple
 
 from serfd.client.envelopes import envelope
+from tests.plugin_host.stories.machine import SLOW_LATENCY
 
 
 class Setup(NamedTuple):
@@ -115,7 +116,13 @@ class Life:
     def stored(self):
         """Return the events that a durable mailbox has had, and then those being coalesced."""
         held = [it for it in self.coalesced if not any(x.may_replace(it) for x in self.coalesced)]
-        return [*self.mailbox, *held]
+        return [event for event in (*self.mailbox, *held) if not self.may_have_lost(event)]
+
+    def may_have_lost(self, event):
+        """Whether a kill may have come before a busy disk has taken an accepted event."""
+        # Its write may have waited for an earlier one.
+        is_recent = self.ended - self.accepted.get(event, -inf) <= 2 * SLOW_LATENCY[1]
+        return self.has_lost_writes and is_recent
 
     def had_before(self, event):
         """Whether an earlier daemon of the member has accepted an event."""

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 from math import inf
 from random import Random
 
-from twisted.internet.defer import Deferred, execute, succeed
+from twisted.internet.defer import Deferred
 
 from serfd.agent.joining import ClusterJoin
 from serfd.config.load import load
@@ -492,15 +492,15 @@ class _NoThreads(VirtualThreads):
     def work(self, call):
         function = call.func
         if not isinstance(getattr(function, "__self__", None), HttpPost):
-            return execute(call)
+            return call()
         if self._host.faults["receiver"] or self._host.faults["network"]:
-            return succeed(HttpReply("ConnectionRefusedError(111, 'Connection refused')"))
+            return HttpReply("ConnectionRefusedError(111, 'Connection refused')")
         if function.__name__ == "reach":
-            return succeed(None)
+            return None
         site, address = self._site, function.__self__._connection.host
         if address == FEED and site.feed.stops:
-            return succeed(HttpReply("status 503", 503))
+            return HttpReply("status 503", 503)
         receiver = {CHAT: site.chat, FEED: site.feed}.get(address, site.alertmanager)
         receiver.post(self._host.name, call.args[0])
         site.posts[address] += 1
-        return succeed(HttpReply("status 200", 200))
+        return HttpReply("status 200", 200)

@@ -7,7 +7,7 @@ from math import inf
 from typing import NamedTuple
 from unittest.mock import patch
 
-from twisted.internet.defer import Deferred, execute, fail
+from twisted.internet.defer import Deferred, fail
 
 from serfd.events import MemberEvent
 from serfd.hooks import ProcessResult
@@ -115,7 +115,7 @@ class _Machine(VirtualMachine):
 
 class _NoThreads(VirtualThreads):
     def work(self, call):
-        return execute(call)
+        return call()
 
 
 @contextmanager
