@@ -9,8 +9,12 @@ import pytest
 from serfd import __version__
 from tests.programs import require
 
-SCRIPT = Path(__file__).parents[1] / "packaging/bin/serfd"
+ROOT = Path(__file__).parents[1]
+SCRIPT = ROOT / "packaging/bin/serfd"
 """The start script, without the first line that an installer gives it."""
+LAUNCHERS = sorted(
+    [*ROOT.glob("packaging/bin/*"), *ROOT.glob("serfd/**/__main__.py"), ROOT / "serfd/program.py"]
+)
 
 
 @pytest.fixture
@@ -83,3 +87,11 @@ def test_in_an_old_locale_words_keep_their_bytes(call, tmp_path):
     # The word comes back in UTF-8 only if it was not decoded as ISO-8859-1 on its way in.
     done = call("serfd", "Kö\udcff".encode("utf-8", "surrogateescape"), env=env)
     assert done.stderr.splitlines()[0] == "Unknown command: Kö\\xff".encode()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", LAUNCHERS, ids=lambda path: str(path.relative_to(ROOT)))
+def test_a_worker_of_multiprocessing_imports_a_launcher_without_running_it(path):
+    code = f"import runpy; runpy.run_path({str(path)!r}, run_name='__mp_main__'); print('imported')"
+    done = subprocess.run([sys.executable, "-c", code, "-version"], capture_output=True, timeout=60)
+    assert (done.stdout, done.stderr) == (b"imported\n", b"")
