@@ -12,7 +12,6 @@ import socket
 import sys
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from importlib import import_module
 from random import Random
 from threading import RLock, get_ident
@@ -34,6 +33,7 @@ from serfd.system.net.busy_threads import warn_of_busy_threads
 from serfd.system.net.ports import Bound, Place, PortOpener
 from serfd.system.net.reactor import install
 from serfd.system.storage import queued_output
+from serfd.system.subprocesses.oom_rank import rank_ahead_of_parent
 
 _READ_SIZE = 1 << 16
 
@@ -53,8 +53,7 @@ def main() -> None:
     os.dup(sockets[0])
     faulthandler.enable(stack)
     faulthandler.register(STACK_SIGNAL, stack, chain=True)
-    with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
-        score.write("1000")  # if memory runs out, the kernel spares the daemon
+    rank_ahead_of_parent()
     queued_output.install()
     reactor = install()
     adapt_asyncio()
