@@ -55,7 +55,7 @@ class Stored(Struct, frozen=True):
     since: float
     """When the plugin first kept records. Containers that had ended before then are ignored."""
     boot: str
-    """The kernel's id of the boot in which the records were made."""
+    """The id of the boot in which the records were made."""
     changed_at: float
     records: dict[str, CrashRecord]
 

@@ -8,7 +8,6 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.tag_changes import to_set_and_delete
 from serfd.system.storage.state_file import StateFile
-from serfd.system.subprocesses.pid_file import boot_id
 
 FILE = "changed-tags.json"
 
@@ -32,9 +31,9 @@ class KeptTags:
     power cut as a second primary. The file has no more tags than the node and its configuration.
     """
 
-    def __init__(self, state_dir: str, state_file: Callable[..., StateFile]) -> None:
+    def __init__(self, state_dir: str, boot_id: str, state_file: Callable[..., StateFile]) -> None:
         """Without `state_dir`, or if the boot cannot be told from the next, nothing is stored."""
-        self._boot = boot_id() if state_dir else ""
+        self._boot = boot_id if state_dir else ""
         path = Path(state_dir, FILE) if self._boot else None
         self._changes: dict[str, _Change] = {}
         self.file = state_file(path, lambda: _Stored(self._boot, self._changes))

@@ -14,14 +14,14 @@ CONFIGURED = {"role": "primary", "canary": "yes"}
 
 
 @pytest.fixture
-def start(tmp_path, monkeypatch):
+def start(tmp_path):
     """Returns the object of a new start, and what that start sets and deletes."""
     clock = Clock()
 
     def start(configured=CONFIGURED, boot="first"):
         clock.advance(0)  # the last start finishes its writes
-        monkeypatch.setattr("serfd.agent.kept_tags.boot_id", lambda: boot)
-        kept = KeptTags(str(tmp_path), partial(StateFile, in_thread=threads_on(clock), clock=clock))
+        state_file = partial(StateFile, in_thread=threads_on(clock), clock=clock)
+        kept = KeptTags(str(tmp_path), boot, state_file)
         return kept, kept.resume(configured)
 
     return start

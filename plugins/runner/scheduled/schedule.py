@@ -11,10 +11,10 @@ from datetime import UTC, datetime
 from functools import partial
 from hashlib import sha256
 from itertools import islice
-from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from serfd.hooks import Agent, StateFile
+from serfd.hooks._bundled import boot_id_of
 
 from ..dispatcher import Dispatcher
 from ..jobs import Job, job_file
@@ -23,8 +23,6 @@ from ..run import Run, Runs
 from ..timing import CLOCK_CHECK
 from .once import COUNTED_MAX, OnceJob
 from .successes import Successes
-
-BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 @dataclass(eq=False, repr=False)
@@ -114,7 +112,10 @@ class Schedule:
     async def _run_after_boot(self, name: str) -> None:
         """Run an `@reboot` job, unless its file shows that it has run since the machine booted."""
         agent = self.agent
-        boot = BOOT_ID.read_bytes()
+        boot_id = boot_id_of(agent)
+        if not boot_id:
+            raise OSError(f"job {name!r} cannot run at the boot: a sandbox hides the boot's id")
+        boot = f"{boot_id}\n".encode()
         path = job_file(agent, name, "boot")
         if not path.exists() or path.read_bytes() != boot:
             file = StateFile(path, lambda: boot, agent.in_thread, agent.reactor, encode=bytes)

@@ -18,7 +18,6 @@ from serfd.agent.running_node import RunningNode
 from serfd.features.services.checks.verdict import Health
 from serfd.features.services.definitions import NODE
 from serfd.system.storage.outdated_files import set_aside
-from serfd.system.subprocesses.pid_file import boot_id
 from serfd.system.timer import Timer
 
 FILE = "last-health.json"
@@ -54,7 +53,7 @@ class LastResults[T]:
         msgspec must be able to convert `result_type` from and to JSON.
         """
         self._node = node
-        self._boot = boot_id()
+        self._boot = node.boot_id
         self._has_file = path is not None
         self._is_stopped = False
         self._renewal = Timer(node.reactor, self._save)

@@ -23,6 +23,7 @@ import msgpack
 import pytest
 from twisted.internet.task import Clock
 
+from serfd.agent.boot_file import BootFile
 from serfd.agent.kept_tags import KeptTags
 from serfd.agent.problem_list import ProblemList
 from serfd.base.errors import ConfigError
@@ -105,10 +106,10 @@ def changed_tags(name, site, tmp_path):
     path = tmp_path / name
     clock = Clock()
     state_file = partial(StateFile, in_thread=threads_on(clock), clock=clock)
-    KeptTags(str(tmp_path), state_file).note({"role": "db"}, [])
+    KeptTags(str(tmp_path), "boot", state_file).note({"role": "db"}, [])
     clock.advance(0)
     Json(("state", "tags"), WRAPPED).grow(path)
-    kept = KeptTags(str(tmp_path), state_file)
+    kept = KeptTags(str(tmp_path), "boot", state_file)
     assert kept.resume({}) == ({"role": "db"}, [])
     assert "later_key is ignored" in kept.file.problem.current.cause
     kept.note({"rack": "7"}, [])
@@ -184,6 +185,24 @@ def snapshot(name, site, tmp_path):
     assert [each for each in causes if each.endswith("keeps: #later is ignored")]
 
 
+def boot(name, site, tmp_path):
+    def start(mark):
+        with patch("serfd.agent.boot_file._find_mark", lambda: mark):
+            boot_file = BootFile(str(tmp_path), execute, Clock())
+        boot_file.start()
+        return boot_file
+
+    path = tmp_path / name
+    first = start("0")
+    stored = json.loads(path.read_text())
+    stored["state"] |= LATER
+    path.write_text(json.dumps(stored))
+    second = start("1")
+    assert second.boot_id != first.boot_id
+    assert "is ignored" in second.file.problem.current.cause
+    assert json.loads(path.read_text())["state"].items() >= LATER.items()
+
+
 def pid_file(name, site, tmp_path):
     (tmp_path / "a.pid").write_text("1 42 inf boot/7 later")
     assert PidFiles().last(str(tmp_path / "a.pid")) == Program(42, float("inf"), "boot/7")
@@ -246,6 +265,7 @@ FILES = {
     "rotated-keys.json": rotated_keys,
     "encrypted.json": never_read_and_rewritten,
     "changed-tags.json": changed_tags,
+    "boot.json": boot,
     "history.sqlite": history,
     "PLUGIN/mailbox.sqlite": mailbox,
     "resync.d/*.json": Json(("state", "members"), WRAPPED),
@@ -288,6 +308,7 @@ WRITERS = {
     "serfd/features/services/last_health.py": ["last-health.json", "last-instances.json"],
     "serfd/features/services/last_provisions.py": ["last-instances.json"],
     "serfd/features/services/registry.py": ["services.json"],
+    "serfd/agent/boot_file.py": ["boot.json"],
     "serfd/agent/kept_tags.py": ["changed-tags.json"],
     "serfd/daemon/key_mark.py": ["encrypted.json", "encrypted.json"],  # at the start, or later
     "serfd/agent/stored_tags.py": ["tags_file"],
