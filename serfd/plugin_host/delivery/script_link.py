@@ -22,14 +22,9 @@ from serfd.events import MemberEvent, ServiceEvent, UserEvent
 from serfd.plugin_host.delivery.deliveries import Deliveries, DeliveryParts
 from serfd.plugin_host.delivery.logbook import id_of
 from serfd.plugin_host.delivery.logbook_entries import Logged, SilentExit, UnqueuedEvent
-from serfd.plugin_host.delivery.script_runs import (
-    PID_FILES,
-    Attempt,
-    ScriptRun,
-    exits_in,
-    with_exit_file,
-)
+from serfd.plugin_host.delivery.script_runs import PID_FILES, Attempt, ScriptRun, exits_in
 from serfd.plugin_host.hook_calls import call_for
+from serfd.system.subprocesses.outer_shell import script_group_of, with_exit_file
 from serfd.system.subprocesses.process import ProcessResult
 
 
@@ -183,8 +178,11 @@ class ScriptLink:
         result = agent._agent.run(argv, env={**agent._environment, **env}, **options)
 
         def find_pid() -> int | None:
+            if result.called:
+                return None
             # A stand-in for `agent.run`, as in the testing kit, may return a plain Deferred.
-            return None if result.called else getattr(result, "pid", 0)
+            pid = getattr(result, "pid", 0)
+            return script_group_of(pid) if pid else 0
 
         def note_exit(ended: ProcessResult) -> ProcessResult:
             status = ended.status or int(ended.timed_out)

@@ -1,10 +1,10 @@
 """The scripts of one section that are running, including those that an earlier daemon has left.
 
 A lane runs one script at a time, so its pid file tells the next daemon what to wait for. But only a
-parent learns an exit status, so a shell around the script leaves that in the lane's exit file.
+parent learns an exit status, so the script's `outer_shell` leaves that in the lane's exit file.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -14,19 +14,11 @@ from msgspec import Struct
 
 from serfd.agent.mailbox import Delivery, Pending
 from serfd.plugin_host.delivery.logbook_entries import Logged, UnqueuedEvent
+from serfd.system.subprocesses.outer_shell import script_group_of
 from serfd.system.subprocesses.pid_file import PidFiles, Program
 
 PID_FILES = {"user": "script.pid", "members": "members.pid"}
 """By lane."""
-
-# The trap keeps this shell alive while the script ignores SIGTERM. A command line runs in a
-# subshell, where $PPID is the daemon, as in Serf. `1<>` spares the disk a truncation.
-_SHELL = (
-    'trap "exit 143" TERM; exec 3>&2 2>/dev/null; (exec 2>&3 3>&-; {}); '
-    's=$?; echo "$1 $s" 1<>"$2"; exit $s'
-)
-_FOR_LINE = _SHELL.format('eval "set --;$3"')
-_FOR_PROGRAM = _SHELL.format('shift 2; exec "$@"')
 
 
 class ScriptRun(NamedTuple):
@@ -38,7 +30,7 @@ class ScriptRun(NamedTuple):
     began: float
     """In seconds since 1970."""
     find_pid: Callable[[], int | None]
-    """Returns the id of its process and group; 0 while it starts, and None once it has ended."""
+    """Returns the id of its process group; 0 while it starts, and None once it has ended."""
     lane: str
     event_id: str
 
@@ -77,15 +69,7 @@ def left_runs(
 
 
 def _pid_of(program: Program) -> int | None:
-    return program.pid if program.is_running else None
-
-
-def with_exit_file(token: str, file: str, argv: Sequence[str]) -> Sequence[str]:
-    """Return a command that runs `argv`, and then writes the token and the exit status."""
-    head = "/bin/sh", token, file
-    if len(argv) == 3 and tuple(argv[:2]) == ("/bin/sh", "-c"):
-        return "/bin/sh", "-c", _FOR_LINE, *head, argv[2]
-    return "/bin/sh", "-c", _FOR_PROGRAM, *head, *argv
+    return script_group_of(program.pid) if program.is_running else None
 
 
 def exits_in(folder: Path) -> dict[str, int]:

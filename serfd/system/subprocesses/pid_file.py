@@ -16,6 +16,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+from serfd.system.subprocesses.outer_shell import groups_of
 from serfd.system.subprocesses.proc_stat import START_TIME, STATE, stat_fields
 
 _log = logging.getLogger("serfd.subprocesses.pid_file")
@@ -55,11 +56,14 @@ class Program(NamedTuple):
         return self._signal(signal.SIGKILL)
 
     def _signal(self, number: int) -> bool:
-        if self.is_running:
+        if not self.is_running:
+            return False
+        is_sent = False
+        for group in groups_of(self.pid):
             with suppress(OSError):
-                os.killpg(self.pid, number)
-                return True
-        return False
+                os.killpg(group, number)
+                is_sent = True
+        return is_sent
 
 
 class PidFiles:
@@ -118,7 +122,11 @@ def write(file: Path, program: Program, purpose: str = "") -> None:
 
 @cache
 def boot_id() -> str:
-    """Return what identifies this boot of the machine; nothing if a sandbox hides it."""
+    """Return the kernel's boot id; nothing if a sandbox hides it.
+
+    Process ids and the monotonic clock hold for as long as it does. It outlasts a soft reboot, so
+    whatever a reboot should end goes by `RunningNode.boot_id` instead.
+    """
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:

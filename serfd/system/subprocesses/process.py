@@ -22,6 +22,7 @@ from twisted.python.failure import Failure
 from serfd.base.denials import permission_hint
 from serfd.base.text import escape_line
 from serfd.config.durations import Seconds
+from serfd.system.subprocesses import outer_shell
 from serfd.system.subprocesses.input_pipe import filled_pipe
 from serfd.system.subprocesses.output_guard import OutputGuard
 from serfd.system.subprocesses.pid_file import PidFiles
@@ -88,8 +89,8 @@ LookUp: TypeAlias = Callable[[str, Callable[[], Any]], Deferred[Any]]
 """Calls a function that reads the disk on which a path is, and fires with its result."""
 
 
-Wrap: TypeAlias = Callable[[Sequence[str]], Sequence[str]]
-"""Returns the shell's command that runs a program, which has been found, with its arguments."""
+Wrap: TypeAlias = Callable[[Sequence[str]], Mapping[str, str]]
+"""Returns the variables with which an `outer_shell` runs a command whose program has been found."""
 
 
 def run_process(
@@ -133,12 +134,14 @@ def run_process(
         if pid_file:
             pid_files.check_ended(pid_file, KILL_AFTER)
         run.diagnosis = found.diagnosis
+        variables = env
         if wrap:
-            found = _Found("/bin/sh", tuple(wrap((found.program, *found.argv[1:]))), b"")
+            variables = {**env, **wrap((found.program, *found.argv[1:]))}
+            found = _Found(outer_shell.PROGRAM, outer_shell.ARGV, b"")
         with filled_pipe(stdin) as pipe:
             files = _NEW_PIPES if pipe is None else {**_NEW_PIPES, _INPUT: pipe}
             process = _GroupLeader(  # type: ignore[no-untyped-call]
-                reactor, found.program, found.argv, env, None, run, childFDs=files
+                reactor, found.program, found.argv, variables, None, run, childFDs=files
             )
         run.result.pid = process.pid or 0
         if pid_file:
@@ -280,6 +283,16 @@ def as_one_line(lines: Iterable[str], length_max: int) -> str:
     return text if len(text) <= length_max else "…" + text[-length_max:]
 
 
+def _group_lives(group: int) -> bool:
+    try:
+        os.killpg(group, 0)
+    except ProcessLookupError:
+        return False
+    except PermissionError:
+        return True
+    return True
+
+
 class _State(Enum):
     NEW = auto()  # the program has not been started
     RUNNING = auto()
@@ -341,7 +354,8 @@ class _Run(ProcessProtocol):
     def connectionMade(self) -> None:
         """Write the input and start the timeout: the program is running."""
         self._state = _State.RUNNING
-        self._group: int = self.transport.pid
+        self._pid: int = self.transport.pid
+        self._groups = [self._pid]
         if _INPUT in self.transport.pipes:  # the input is too long for a `filled_pipe`
             self.transport.writeToChild(_INPUT, self.stdin)
             self.transport.closeChildFD(_INPUT)  # takes effect when everything is written
@@ -402,30 +416,29 @@ class _Run(ProcessProtocol):
     def _give_up(self) -> None:
         # Only a process that is stuck in the kernel or runs as another user gets here.
         if self._status is None:
-            log.warning("cannot kill process %d; leaving it running", self._group)
+            log.warning("cannot kill process %d; leaving it running", self._pid)
             self._status = -signal.SIGKILL
         self._close_pipes()
         self._finish()
 
     def _signal(self, number: int) -> None:
-        """Signal the whole group."""
+        """Signal the program's whole group, and that of its outer shell."""
+        # The groups are remembered, because a script's children may outlast the outer shell.
+        if self._status is None:
+            found = outer_shell.groups_of(self._pid)
+            self._groups += [group for group in found if group not in self._groups]
+        for group in self._groups:
+            self._signal_group(group, number)
+
+    def _signal_group(self, group: int, number: int) -> None:
         try:
-            os.killpg(self._group, number)
+            os.killpg(group, number)
         except ProcessLookupError:
             # The group has ended, or there is none because Twisted no longer calls `_fork`.
             with suppress(ProcessExitedAlready):
                 self.transport.signalProcess(number)
         except PermissionError as error:
-            log.warning("cannot send signal %d to process group %d: %s", number, self._group, error)
-
-    def _group_lives(self) -> bool:
-        try:
-            os.killpg(self._group, 0)
-        except ProcessLookupError:
-            return False
-        except PermissionError:
-            return True
-        return True
+            log.warning("cannot send signal %d to process group %d: %s", number, group, error)
 
     def _close_pipes(self) -> None:
         for fd in _OUTPUTS:
@@ -450,7 +463,7 @@ class _Run(ProcessProtocol):
 
     def _settle(self) -> None:
         """Finish, but after SIGTERM wait until the whole group has ended."""
-        if self._state is _State.ENDING and self._group_lives():
+        if self._state is _State.ENDING and any(map(_group_lives, self._groups)):
             self._later(_GROUP_POLL_INTERVAL, self._settle)
         else:
             self._finish()
