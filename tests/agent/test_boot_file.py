@@ -3,11 +3,11 @@
 import os
 
 import pytest
-from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
 from serfd.agent import boot_file
 from serfd.agent.boot_file import BootFile
+from tests.threads import threads_on
 
 
 class Host:
@@ -26,8 +26,10 @@ class Host:
         self._systemctl.chmod(0o755)
 
     def start_serfd(self):
-        started = BootFile(str(self.state_dir), execute, Clock())
+        clock = Clock()
+        started = BootFile(str(self.state_dir), threads_on(clock), clock)
         started.start()
+        clock.advance(0)
         return started.boot_id
 
 
@@ -90,7 +92,7 @@ def test_a_disk_that_has_lost_the_write_brings_no_second_reboot(host):
     host.invoke_unit("a")
     host.start_serfd()
     host.invoke_unit("b")
-    unwritten = BootFile(str(host.state_dir), execute, Clock())
+    unwritten = BootFile(str(host.state_dir), threads_on(Clock()), Clock())
     assert host.start_serfd() == unwritten.boot_id != "kernel"
 
 

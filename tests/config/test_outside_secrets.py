@@ -144,10 +144,11 @@ def write_configuration(folder, keys):
     return folder / "a.toml"
 
 
-def result_of(coroutine):
-    """Return the result of a coroutine that has nothing to wait for."""
+def prepare_reload(daemon, config):
+    """Return the daemon's change to a configuration. Raises ConfigError."""
     results = []
-    Deferred.fromCoroutine(coroutine).addBoth(results.append)
+    Deferred.fromCoroutine(daemon.prepare_reload(config)).addBoth(results.append)
+    daemon.machine.cluster.pass_time(0)
     [result] = results
     if hasattr(result, "raiseException"):
         result.raiseException()
@@ -162,7 +163,7 @@ def all_that_is_shown(file, keys, idle_daemon, caplog):
     if PUBLIC.fullmatch(".".join(keys)) or COUNTS.fullmatch(".".join(keys)):
         return ""
     idle_daemon._files = [str(file)]
-    result_of(idle_daemon.prepare_reload(config))
+    prepare_reload(idle_daemon, config)
     shown = [render(config, tables.single), *lone_variables(config)]
     shown += missing_programs(config, is_daemon=True)
     config = replace(
@@ -175,7 +176,7 @@ def all_that_is_shown(file, keys, idle_daemon, caplog):
     )
     with SerfCluster(1) as cluster, cluster.errors_allowed():
         daemon = cluster._hosts["n1"].daemon
-        change = result_of(daemon.prepare_reload(config))
+        change = prepare_reload(daemon, config)
         if keys[:2] != ("plugins", "vip"):  # it would change this machine's addresses
             Deferred.fromCoroutine(change())
             cluster.run(1)

@@ -188,10 +188,12 @@ def snapshot(name, site, tmp_path):
 def boot(name, site, tmp_path):
     def start(mark):
         with patch("serfd.agent.boot_file._find_mark", lambda: mark):
-            boot_file = BootFile(str(tmp_path), execute, Clock())
+            boot_file = BootFile(str(tmp_path), threads_on(clock), clock)
         boot_file.start()
+        clock.advance(0)
         return boot_file
 
+    clock = Clock()
     path = tmp_path / name
     first = start("0")
     stored = json.loads(path.read_text())
