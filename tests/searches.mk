@@ -2,7 +2,7 @@
 # The Makefile includes this file, so paths are relative to the repository.
 
 .PHONY: sim sim-nightly sweep sweep-outages sweep-shop sweep-steady lease-search experiments mutants bench bench-release \
-	storm nemesis soak fuzz
+	days storm nemesis soak fuzz
 
 sim: .venv/dev  ## run SEEDS=200 simulated clusters and 10 scripted runs, or repeat one cluster with SEED=4711
 	$(BIN)/python -m serfd.sim $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200))
@@ -46,6 +46,9 @@ bench-release: .venv/dev  ## measure an installed serfd beside the RELEASE=commi
 	$(BIN)/python -m venv build/release/current
 	timeout 2m build/release/current/bin/pip install --quiet '.[metrics,template]'
 	SERFD_BIN="$(CURDIR)/build/release/current/bin" $(BIN)/python bench/beside_release.py build/release/earlier/bin $(ARGS)
+
+days: .venv/dev  ## SEEDS=20 (or 101-140) days on real daemons whose handlers fail, JOBS=3 at once; SEED=4 keeps one day's files
+	$(BIN)/python -m tests.days $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),20)) $(if $(JOBS),--jobs $(JOBS))
 
 storm: .venv/dev  ## attack real daemons for MINUTES=10, then as long with encryption
 	$(BIN)/python -m tests.end_to_end.storm $(if $(MINUTES),--minutes $(MINUTES))
