@@ -161,7 +161,11 @@ class _Judge:
             for other in record.runs_of(run.host, run.table, run.number)
             if other.began < run.began and other.act != "later"
         ]
-        latest_runs = {other.part: other for other in earlier_runs if other.host == before.host}
+        deciding_runs = [other for other in earlier_runs if other.host == before.host]
+        # With `wait` or `once`, both parts run again, even if the first has succeeded by now.
+        if run.part == "2" and record.tables[run.table].keys() & {"wait", "once"}:
+            deciding_runs = [other for other in deciding_runs if other.began <= before.began]
+        latest_runs = {other.part: other for other in deciding_runs}
         has_failed = not all(other.is_ok for other in latest_runs.values())
         retries = len(record.steps_for("retry", run.host, run.table, run.number))
         # A run that was cut off is listed as failed even if it has done its work.

@@ -115,6 +115,17 @@ def test_only_an_option_lets_a_run_that_was_killed_start_again(options, broken):
     assert day.broken() == broken
 
 
+@pytest.mark.parametrize(("options", "is_allowed"), [({}, False), ({"wait": True}, True)])
+def test_only_with_wait_a_repeat_runs_a_script_that_has_succeeded(options, is_allowed):
+    day = MadeUpDay(event_retries=1)
+    day.record.tables["my_pair"] = {"event_retries": 1, **options}
+    day.reports.mentions |= {place: [] for place in day.record.places()}
+    day.send()
+    for began, (part, act) in enumerate([("1", "fail"), ("2", "ok"), ("1", "ok"), ("2", "ok")], 20):
+        day.record.runs.append(Run("n1", "my_pair", part, 1, act, began, began + 0.5))
+    assert (Rule.NO_REPEAT not in day.broken()) == is_allowed
+
+
 def test_a_failed_event_gets_no_more_attempts_than_the_table_allows():
     day = day_with_listed_failure(event_retries=1)
     day.run(1, "fail")
