@@ -68,7 +68,7 @@ class Logbook:
         """The latest events that need no further call, each as the fields of an `EndedEvent`.
         Building that record would add a twentieth to the CPU time of every event."""
         self.silent_exits: deque[SilentExit] = deque(maxlen=ENDED_MAX)
-        """The latest runs of scripts that have failed without error output.
+        """The latest runs of scripts that have exited with 1 without any output.
         A filter such as grep does so all day, and must not push the real failures out."""
         self.arrivals: deque[MailboxArrival] = deque(maxlen=MAILBOX_SIZE)
         """The first event of each second, from which `arrival_time` tells the age of any."""

@@ -49,7 +49,7 @@ class Failure(msgspec.Struct, omit_defaults=True):
     runs: dict[str, RunRecord] = {}
     """The records with which a retry spares the scripts that have succeeded."""
     is_silent: bool = False
-    """Whether the scripts have failed without error output, and so may only be filters."""
+    """Whether the scripts have exited with 1 without any output, and so may only be filters."""
 
 
 class FailedCalls(NamedTuple):
@@ -79,7 +79,7 @@ class EndedEvent(NamedTuple):
 
 
 class SilentExit(NamedTuple):
-    """A run of a script that has failed without error output: the script may only be a filter."""
+    """A run of a script that has exited with 1 without any output: it may only be a filter."""
 
     event: Logged
     time: float

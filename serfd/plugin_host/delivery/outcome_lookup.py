@@ -120,7 +120,7 @@ class _Lookup:
         return self._outcome(OutcomeState.MISSED, why)
 
     def _full_error(self, event: UserEvent) -> str:
-        # Scripts that failed without error output (`silent_exits`) are recorded apart from the
+        # Scripts that may only be filters (`silent_exits`) are recorded apart from the
         # other failures, so both lists are needed.
         errors = [run.error for run in self._book.silent_exits if self.is_sought(run.event)]
         failure = self._book.failure_of(event)

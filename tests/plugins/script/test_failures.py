@@ -24,7 +24,13 @@ def causes_after(cluster, *commands):
 
 
 @pytest.mark.parametrize(
-    ("command", "why"), [(NOISY, "exit status 1"), ("kill -9 $$", "exit status 137")]
+    ("command", "why"),
+    [
+        (NOISY, "exit status 1"),
+        ("kill -9 $$", "exit status 137"),
+        ("echo FAILED; exit 1", "exit status 1"),
+        ("exit 2", "exit status 2"),
+    ],
 )
 def test_a_failure_is_a_warning_until_a_success(serf_cluster, handler, command, why):
     cluster = serf_cluster(1)
@@ -39,7 +45,7 @@ def test_a_failure_is_a_warning_until_a_success(serf_cluster, handler, command, 
 def test_a_silent_failure_neither_counts_nor_ends_the_warning(serf_cluster, handler):
     cluster = serf_cluster(1)
     cluster.load("script", handlers=[f"user={handler}"])
-    assert causes_after(cluster, *["echo 0; exit 1"] * 3) == []
+    assert causes_after(cluster, *["grep -q web /dev/null"] * 3) == []
     assert len(causes_after(cluster, NOISY, "exit 1")) == 1
 
 
