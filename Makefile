@@ -4,7 +4,7 @@
 PYTHON ?= python3.15
 BIN := .venv/bin
 # The latest release.
-RELEASE ?= c46e51b9
+RELEASE ?= d74c8275
 SPHINX = PYTHONPATH=. $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site \
 	--doctree-dir build/doctrees
 

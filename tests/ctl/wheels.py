@@ -48,10 +48,9 @@ if __name__ == "__main__":
     greeting(top / "1", "1", "hello")
     greeting(top / "2", "2", "welcome")
     wheel(top / "conflict", "serfd_old", "1", {"old": ""}, needs=["h11<0.9"])
-    # Like a compiled library, this one has a wheel for each version of Python.
+    # Like a compiled library, this one has a wheel for only one version of Python.
     greeting(top / "compiled", "3", "")
     (top / "compiled/greeting_words-3-py3-none-any.whl").unlink()
-    for minor in range(11, sys.version_info.minor + 1):
-        words = {"greeting_words": f"WORD = 'python3.{minor}'"}
-        tag = f"cp3{minor}-cp3{minor}-{PLATFORM}"
-        wheel(top / "compiled", "greeting_words", "3", words, tag=tag)
+    minor = sys.version_info.minor
+    words = {"greeting_words": f"WORD = 'python3.{minor}'"}
+    wheel(top / "compiled", "greeting_words", "3", words, tag=f"cp3{minor}-cp3{minor}-{PLATFORM}")

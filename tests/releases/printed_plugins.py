@@ -13,7 +13,7 @@ NO_DROP_INS = (
     "answer.sender: answer.payload",  # two lines of a hook
     "/v1/tally/total",  # one method of a class
     " is back",  # a further hook for the chat, to which `drop_ins` appends it
-    "sentry_sdk",  # it has an upgrade step, and needs a server
+    "sentry_sdk",  # it needs a server
 )
 """Words of the examples that are not saved as files of their own."""
 TABLES = {
@@ -22,7 +22,6 @@ TABLES = {
     "in SQLite": 'path = "inventory.db"',
     "SSH key": 'path = "known_hosts"\npublic_key = "{folder}/key.pub"',
     "Redis": 'prefix = "page:"',
-    "YAML": 'directory = "{folder}"',
     "Keep the addresses": 'target = "{folder}/servers"',
 }
 """The settings of the examples with these words. `folder` is the daemon's working directory."""
@@ -47,10 +46,9 @@ KEY = "ssh-ed25519 AAAA"
 TOGETHER = """
 serfctl event motd noon; serfctl event invalidate home; serfctl event room one
 until grep noon */motd && grep 'DEL page:home' commands && grep two roster.txt &&
-    grep 'name: two' members.yaml && grep '^one,.* AAAA' known_hosts && grep ':82$' servers &&
+    grep '^one,.* AAAA' known_hosts && grep ':82$' servers &&
     grep -q two inventory.db && grep 'two is back' posts; do sleep 0.2; done
 serfctl query kernel | grep -F "$(uname -r)"
-serfctl query deployed | grep nothing
 serfctl members -name one | grep "arch=$(uname -m)"
 """
 AFTER_A_FAILURE = """

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).absolute().parents[2]
-LAST = "0.16.0"
+LAST = "0.17.0"
 """The version of the last release."""
-LAST_COMMIT = "c46e51b9"
+LAST_COMMIT = "d74c8275"
 
 
 def last_release_in(folder):

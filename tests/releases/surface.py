@@ -37,12 +37,7 @@ FOR_THE_HOST = {f"serfd.hooks.Agent.{name}" for name in ("serve", "follow")}
 PROTOCOLS = re.compile(r"__(a?(enter|exit|iter|next)|await|call|len|contains)__")
 REQUIRES = "requires "
 """Starts the only kind of fact that may disappear, but must not appear."""
-REMOVED = {
-    "serfd.hooks.Backlog is gone",
-    "serfd.hooks.CannotMake is gone",
-    "serfd.hooks.FollowedFile is gone",
-    "serfd.hooks.Lease: .witnesses",
-}
+REMOVED = set()
 """What this release breaks on purpose. Each needs a step in docs/upgrading.md."""
 
 

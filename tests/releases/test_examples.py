@@ -73,17 +73,6 @@ def test_the_tests_of_the_manual_pass(examples, example, tmp_path):
 
 
 @pytest.mark.usefixtures("both_modes")
-def test_the_example_deploys(example, serf_cluster, commands):
-    cluster = serf_cluster(2)
-    cluster.load(example("deploy", "deploy-report"))
-    cluster.update_tags("n1", role="web")
-    cluster.user_event("deploy", "1.2")
-    cluster.user_event("deploy-report")
-    assert commands == ["/usr/local/bin/deploy 1.2"]
-    assert "n1 has 1.2: exit status 0" in cluster.log
-
-
-@pytest.mark.usefixtures("both_modes")
 def test_the_example_keeps_a_file(example, serf_cluster, tmp_path):
     cluster = serf_cluster(2)
     cluster.update_tags("n1", port="80")

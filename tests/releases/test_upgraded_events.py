@@ -1,4 +1,4 @@
-"""A rolling upgrade from 0.16.0 repeats no user event, and pages nobody."""
+"""A rolling upgrade from the last release repeats no user event, and pages nobody."""
 
 import signal
 import time
@@ -73,7 +73,7 @@ def test_a_rolling_upgrade_repeats_no_event_and_pages_nobody(agents, tmp_path, h
 
     (tmp_path / "drop_ins").mkdir()
     (tmp_path / "drop_ins/pager.py").write_text(PLUGIN)
-    old_code = last_release_in(tmp_path / "0.16.0")
+    old_code = last_release_in(tmp_path / "old")
     running, expected = {}, ["n4"]
     for name in [*NAMES, "n4"]:
         (tmp_path / name).mkdir()

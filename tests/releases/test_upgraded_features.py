@@ -1,4 +1,4 @@
-"""In a rolling upgrade from 0.16.0, a resource has one holder, and each post arrives once."""
+"""In an upgrade from the last release, a resource has one holder, and each post arrives once."""
 
 import signal
 import time
@@ -19,7 +19,7 @@ NAMES = ["n1", "n2", "n3"]
 
 
 def configuration(folder, address):
-    """Return tables with the keys that the upgrade steps ask for, and no others."""
+    """Return the tables of a resource, and of a webhook for each value of `in_order`."""
     runs, root = folder / "runs", folder.parent
     thing = {
         "gained": f"touch {runs}; test $(ls {root}/*/runs | wc -l) = 1 || touch {root}/twice",
@@ -65,7 +65,7 @@ def test_a_rolling_upgrade_keeps_one_holder_and_each_post(agents, receiver, tmp_
             until_is("the posts", posts, [expected] * 2)
         time.sleep(2 * INTERVAL)  # no condition: a member that doubts a post repeats it by then
 
-    old_code = last_release_in(tmp_path / "0.16.0")
+    old_code = last_release_in(tmp_path / "old")
     running, expected = {}, []
     for name in NAMES:
         (tmp_path / name).mkdir()

@@ -1,11 +1,10 @@
-"""Three real daemons with plain tables are upgraded from the last release, by its steps."""
+"""Three real daemons with plain tables are upgraded from the last release."""
 
 import signal
-import time
 
 import pytest
 
-from tests.end_to_end.processes import agents, all_see_exactly, until, until_is
+from tests.end_to_end.processes import agents, all_see_exactly, until_is
 from tests.plugins.webhook.receivers import receiver
 from tests.releases.holdings import holders
 from tests.releases.sources import ROOT, last_release_in
@@ -17,9 +16,6 @@ pytestmark = [pytest.mark.daemon, pytest.mark.long]
 NAMES = ["n1", "n2", "n3"]
 EVENTS = {"deploys": ["user:deploy"], "mixed": ["user:deploy", "member-leave"]}
 """The webhooks, which all have `once`."""
-IN_ORDER = {"deploys": {"in_order": True}, "mixed": {"in_order": False}}
-"""What docs/upgrading.md has them set before the first member is upgraded."""
-QUIET = 10.0
 
 
 class Site:
@@ -30,7 +26,7 @@ class Site:
         self.journal = folder / "journal"
         self.journal.touch()
 
-    def prepare(self, name, code, steps):
+    def prepare(self, name, code):
         """Write a member's configuration, and return a daemon that would read it."""
         db = {
             "gained": f"echo gained db {name} - >> {self.journal}",
@@ -42,7 +38,6 @@ class Site:
         for hook, events in EVENTS.items():
             url = f"http://{self._receiver.address}/{hook}"
             plugins[hook] = {"plugin": "webhook", "url": url, "events": events, "once": True}
-            plugins[hook] |= steps.get(hook, {})
         config = {"state_dir": str(self._folder / name), "plugins": plugins}
         config["snapshot_path"] = f"{self._folder}/{name}.snapshot"
         config["retry_join"] = [first.bind for first in list(self.running.values())[:1]]
@@ -55,9 +50,6 @@ class Site:
                 client.event("deploy", self.sent[-1].encode(), coalesce=False)
 
     def stop(self, name):
-        """Stop a member after the time without posts that the upgrade steps ask for."""
-        quiet_at = time.monotonic() + QUIET
-        until("the others have asked about its posts", lambda: time.monotonic() > quiet_at)
         agent = self.running[name]
         agent.signal(signal.SIGTERM)
         agent.exit_code()
@@ -78,7 +70,7 @@ def test_a_resource_has_one_holder_and_each_event_one_post(agents, receiver, tmp
     site = Site(agents, receiver, tmp_path)
     old_code = last_release_in(tmp_path / "old")
     for name in NAMES:
-        agent = site.prepare(name, old_code, IN_ORDER)
+        agent = site.prepare(name, old_code)
         agents.launch(agent)
         site.running[name] = agent
     site.check()
@@ -88,17 +80,9 @@ def test_a_resource_has_one_holder_and_each_event_one_post(agents, receiver, tmp
     for name, other in zip(NAMES, ["n2", "n3", "n1"], strict=True):
         old = site.stop(name)
         site.deploy(other)
-        new = site.running[name] = site.prepare(name, ROOT, IN_ORDER)
+        new = site.running[name] = site.prepare(name, ROOT)
         new.launch(old.bind, old.rpc_addr)
         new.wait_until_ready()
         site.check()
         site.deploy(name)
         site.check()
-
-    for name in NAMES:
-        site.prepare(name, ROOT, {})
-        site.running[name].signal(signal.SIGHUP)
-    for agent in site.running.values():
-        until("the reload", lambda agent=agent: "Reload complete" in agent.log())
-    site.deploy("n2")
-    site.check()

@@ -1,4 +1,4 @@
-"""What users of the last release have, under the unit: its manual's plugins, and its Python."""
+"""What users of the last release have under the unit: its manual's plugins, an installation."""
 
 import re
 import subprocess
@@ -12,26 +12,24 @@ from tests.releases.sources import LAST, LAST_COMMIT
 from tests.systemd.conftest import installation
 from tests.systemd.guides import OFFLINE
 from tests.systemd.machines import BOOT_LIMIT, PROGRAMS, SOURCE, Machine, booted
-from tests.systemd.units import add_units, documented, quoted
+from tests.systemd.units import add_units, documented
 
 pytestmark = pytest.mark.interop(*PROGRAMS)
 
 FOLDER = "/var/lib/serfd"
-LIBRARIES = "/opt/serfd/bin/pip install --quiet httpx pyyaml\n"
+LIBRARIES = "/opt/serfd/bin/pip install --quiet httpx\n"
 UNITS = {
     "scheduler.service": "[Service]\nExecStart=sleep infinity\n",
     "backup.timer": "[Timer]\nOnActiveSec=1d\nUnit=scheduler.service\n",
 }
 FILES = SOURCE / "build/last-release"
-ON_DEBIANS_PYTHON = f"""
-apt-get update -qq
-DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends python3-venv
+SOURCES = f"""
 cp -r {FILES}/wheels /srv
 mkdir /srv/last /srv/this
 cp -r pyproject.toml README.md LICENSE conf packaging plugins serfd /srv/this
 tar -xf {FILES}/source.tar -C /srv/last
 python3.15 -m venv /srv/collector
-/srv/collector/bin/pip download --quiet --dest /srv/wheels /srv/this hatchling
+/srv/collector/bin/pip download --quiet --dest /srv/wheels /srv/this /srv/last hatchling
 cd /srv/last
 """
 """Comes before the installation. The wheels are for the upgrade, which cannot reach PyPI."""
@@ -98,27 +96,18 @@ def wait_until_it_works(machine: Machine) -> None:
     machine.run("serfctl status -all")
 
 
-def test_an_installation_on_debians_python_is_upgraded_and_can_go_back(can_boot, tmp_path):
+def test_an_installation_with_pip_is_upgraded_and_can_go_back(can_boot, tmp_path):
     greeting(FILES / "wheels", "1", "hello")
     archive = ["git", "archive", "--output", FILES / "source.tar", LAST_COMMIT]
     subprocess.run(archive, cwd=SOURCE, check=True)
     files, start = installation()
-    files = files.replace("python3.15", "/usr/bin/python3")
     add_plugin = f"/opt/serfd/bin/pip install --no-index {PLUGIN}"
-    with booted(tmp_path, ON_DEBIANS_PYTHON + files + add_plugin, count=1) as [one]:
+    with booted(tmp_path, SOURCES + files + add_plugin, count=1) as [one]:
         one.configure(IN_USE)
         one.run(start)
         assert f"serfd {LAST} running!" in one.log()
         wait_until_it_works(one)
-        assert "greeting" in one.run(quoted("upgrading.md", "/opt/serfd/bin/pip list"))
 
-        # A reader who forgets the plugin keeps the old daemon and its files.
-        upgrade = f"{OFFLINE}cd /srv/this\n{documented('upgrading.md', 'sh', '-m venv')}"
-        assert "plugins.greeting" in one.fails(upgrade, limit=BOOT_LIMIT)
-        assert LAST in one.run("serfd --version")
-
-        with_plugin = upgrade.replace("pip install .", f"pip install . {PLUGIN}")
-        replace_the_daemon(one, with_plugin, __version__)
-        assert "python3.15" in one.run("/opt/serfd/bin/pip --version")
-        go_back = documented("upgrading.md", "sh", "/opt/serfd-old/bin")
-        replace_the_daemon(one, f"cd /srv/this\n{go_back}", LAST)
+        in_place = documented("upgrading.md", "sh", "/opt/serfd/bin/pip")
+        replace_the_daemon(one, f"{OFFLINE}cd /srv/this\n{in_place}", __version__)
+        replace_the_daemon(one, f"{OFFLINE}cd /srv/last\n{in_place}", LAST)
