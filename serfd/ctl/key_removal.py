@@ -40,8 +40,7 @@ def refuse_lockout(client: Connection, key: str) -> None:
             raise CommandFailure(
                 f"{render(failures_text, at_risk).replace('failed:', 'warning:')}"
                 "Nothing was removed: after a restart, these members would be locked out. "
-                "Restart each with the new key in its configuration, and repeat the command. "
-                "A member of serfd 0.16.0 also needs a state_dir or a keyring_file."
+                "Restart each with the new key in its configuration, and repeat the command."
             )
 
 

@@ -99,22 +99,20 @@ def test_a_mistaken_choice_sends_nothing_and_a_look_up_has_its_statuses(agents, 
 
 @pytest.mark.long
 @pytest.mark.interop("serf")
-def test_serf_and_the_last_release_are_named_and_run_no_handler_of_the_name(
-    agents, start_release, tmp_path
-):
+def test_the_last_release_obeys_a_choice_and_serf_is_named(agents, start_release, tmp_path):
     today, older, serf = joined(
         agents.start("serfd", "n1", config=config("web")),
-        start_release("n2", config=config("old", "user=touch starred")),
-        agents.start("serf", "n3", config=config("serf")),
+        start_release("n2", config=config("old")),
+        agents.start("serf", "n3", config=config("serf", "user=touch starred")),
     )
     spared = serfctl(today, "event -tag role=web -wait deploy v1")
     assert spared.returncode == 0
-    assert spared.stderr.endswith("handlers for `*` and `user`: n2, n3\n")
+    assert spared.stderr.endswith("handlers for `*` and `user`: n3\n")
     until("the handler for all events has run", (tmp_path / "starred").exists)
-    for choice in "-tag role=web|old", "-node n1 -node n3":
-        assert serfctl(today, f"event {choice} -wait deploy v2").returncode == 3
-    for agent in older, serf:
-        assert serfctl(agent, "event -tag role=web deploy never").returncode == 1
+    assert serfctl(today, "event -node n1 -node n3 -wait deploy v2").returncode == 3
+    for sender in today, older:
+        assert serfctl(sender, "event -tag role=web|old -wait deploy v3").returncode == 0
+    assert serfctl(serf, "event -tag role=web deploy never").returncode == 1
     # Serf keeps the choice in its state, and replays it.
     for agent in today, older:
         agent.signal(signal.SIGKILL)
@@ -122,5 +120,5 @@ def test_serf_and_the_last_release_are_named_and_run_no_handler_of_the_name(
         late = agents.start("serfd", name, config=config(role))
         assert serfctl(late, f"join -replay {serf.bind}").returncode == 0
     assert serfctl(serf, "event deploy last").returncode == 0
-    expected = "n1:v1 n1:v2 n1:v2 n3:last n4:last n4:v1 n4:v2 n5:last"
+    expected = "n1:v1 n1:v2 n1:v3 n1:v3 n2:v3 n2:v3 n3:last n4:last n4:v1 n4:v3 n4:v3 n5:last"
     until_is("the runs", lambda: runs(tmp_path), expected.split())

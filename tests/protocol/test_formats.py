@@ -1,7 +1,6 @@
 """Messages of a later release. tests/system/storage/test_every_file.py has the stored files."""
 
 import json
-from base64 import b64encode
 from functools import partial
 from typing import Literal
 
@@ -17,17 +16,14 @@ from serfd.protocol.extensions.leases import votes
 from serfd.protocol.formats import NAMED_MAX
 from serfd.protocol.gossip.questions import Question
 from serfd.protocol.gossip.symptoms import SYMPTOM_TIME
-from serfd.protocol.serf.own_tags import OwnTags
 from serfd.protocol.wire import service_messages as wire
 from serfd.protocol.wire import watch_messages
 from serfd.protocol.wire.ballots import Ballot
-from serfd.protocol.wire.serf_messages import after_tags, decode_tags
 from serfd.protocol.wire.service_transfers import NO_BASE, encode_request
 from tests.plugins.agents import Idle
 from tests.sim.clusters import make
 
 ROW = ["web", "web", 80, "", [], {}, 1, []]
-DIGEST = bytes(range(15))
 
 
 class Ask(Struct):
@@ -201,17 +197,6 @@ def test_an_unknown_field_costs_nothing_and_a_further_column_costs_its_instance(
     valid, faults = wire.decode_definitions(msgpack.packb(rows))
     assert valid == {0: Service(id="web", name="web", port=80)}
     assert (faults[0], faults[1][:11]) == ("the field 'later' is ignored", "instance 2:")
-
-
-@pytest.mark.parametrize("count", [0, 13, 14, 15, 16])
-def test_the_full_digest_that_0_16_0_puts_first_is_read_and_is_no_tag(count):
-    tags = OwnTags({f"t{n}": "" for n in range(count)}, protocol=5)
-    tags.announce("1AAAA")
-    plain = tags.meta
-    pairs = [("svc~", "+" + b64encode(DIGEST).decode()), *decode_tags(plain).items()]
-    meta = plain[:1] + msgpack.Packer().pack_map_pairs(pairs) + after_tags(plain)
-    assert (wire.full_digest_in(plain), wire.full_digest_in(meta)) == (None, DIGEST)
-    assert (decode_tags(meta), after_tags(meta)) == (decode_tags(plain), after_tags(plain))
 
 
 def test_a_member_passes_on_unknown_fields(monkeypatch):

@@ -149,7 +149,7 @@ class RecordFile:
         except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
             self._keep_damaged(path, error)
             return
-        # Otherwise `NAME.json` is newer: a crash came right after its write, or 0.16.0 has run.
+        # Otherwise `NAME.json` is newer: a crash came right after its write, or it has format 15.
         is_current = found.follows == self._checksum
         fault = None
         for line in lines:

@@ -342,17 +342,8 @@ class Services:
 
 
 def _announced(meta: bytes) -> Announcement | None:
-    """Return the announcement of services in a member's metadata, or None if it has none.
-
-    0.16.0 announces the digest that covers the later fields apart. The result then has that one.
-    """
-    announced = wire.decode_tag(tags_of(meta).get(SERVICES_TAG, ""))
-    if announced is None:
-        return None
-    full = wire.full_digest_in(meta)
-    if full is None:
-        return announced
-    return announced._replace(digest=full)
+    """Return the announcement of services in a member's metadata, or None if it has none."""
+    return wire.decode_tag(tags_of(meta).get(SERVICES_TAG, ""))
 
 
 def _healths(announced: Announcement) -> list[int]:

@@ -251,9 +251,8 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     fields = structs.asdict(wire)
     fields["rivals"] = tuple(map(_name, wire.rivals))
     fields["holder"] = _name(wire.holder)
-    # 0.16.0 sends an unfit candidate as VOTER. An unknown role, from a later release,
-    # is read as CANDIDATE, which asks nothing of this node.
-    fields["role"] = Role.CANDIDATE if wire.is_unfit else _ROLES.get(wire.role, Role.CANDIDATE)
+    # An unknown role, from a later release, is read as CANDIDATE, which asks nothing of this node.
+    fields["role"] = _ROLES.get(wire.role, Role.CANDIDATE)
     return Vote(voter, ballot, **fields)
 
 

@@ -15,7 +15,7 @@ from serfd.base.errors import WireError
 from serfd.base.text import is_printable
 from serfd.config.instance_fields import later_defaults, later_fields, later_values, texts_in
 from serfd.config.services import is_service_address
-from serfd.events import HEALTHS, SERVICES_TAG, Service
+from serfd.events import HEALTHS, Service
 from serfd.protocol.wire.excerpts import (
     WHOLE_KEY,
     excerpt_of,
@@ -39,10 +39,6 @@ READS_WHOLE = b"\x01"
 """The byte by which a member says that it reads service definitions of any length, and not only
 excerpts. It ends the trailer after the member's tags; trailers without it have an even length."""
 _VERSION = "1"
-_DIGEST_TEXT_SIZE = DIGEST_SIZE // 3 * 4
-_FULL_DIGEST_PREFIX = msgpack.encode(SERVICES_TAG) + bytes([0xA1 + _DIGEST_TEXT_SIZE]) + b"+"
-"""The bytes that precede the digest which 0.16.0 adds to the encoded tags: the tag's
-name, MessagePack's header of a string, and a plus sign."""
 _SHARED_MAX = 256
 """The most characters that a decoded instance may have for its id, name, tags and checks to be
 shared with equal ones of other instances, which saves memory."""
@@ -98,20 +94,6 @@ def decode_tag(text: str) -> Announcement | None:
     if len(data) <= DIGEST_SIZE:
         return None
     return Announcement(data[:DIGEST_SIZE], int.from_bytes(data[DIGEST_SIZE:], "little"))
-
-
-def full_digest_in(meta: bytes) -> bytes | None:
-    """Return the digest that a member of 0.16.0 has put before its tags, if there is one."""
-    start = _header_size(meta)
-    if not meta.startswith(_FULL_DIGEST_PREFIX, start):
-        return None
-    try:
-        digest = a2b_base64(
-            meta[start + len(_FULL_DIGEST_PREFIX) :][:_DIGEST_TEXT_SIZE], strict_mode=True
-        )
-    except ValueError:
-        return None
-    return digest if len(digest) == DIGEST_SIZE else None
 
 
 def encode_definitions(services: Iterable[Service]) -> bytes:
@@ -178,11 +160,6 @@ def decode_definitions(data: bytes, known: Mapping[bytes, Service] = {}) -> Inst
             ids.add(service.id)
             found.valid[position] = service
     return found
-
-
-def _header_size(meta: bytes) -> int:
-    """Return how many bytes of metadata precede the first tag: magic byte and map header."""
-    return 4 if meta[1:2] == b"\xde" else 2
 
 
 def _service(row: Row) -> Service:

@@ -32,7 +32,7 @@ class Offer(NamedTuple):
     flapping_ms: int
     """If not 0, the receiver fails too often, and the sender refuses it for this long."""
     can_reserve: bool = False
-    """Always true. Without it, 0.16.0 does not use the sender as a reserve."""
+    """Unused. 0.17.0 sends it, and an unknown key would be listed as a problem."""
     zone: str = ""
     """The sender's failure domain, if it has one."""
 

@@ -140,13 +140,6 @@ def test_a_page_that_gets_no_stream_says_so(dashboard: Dashboard) -> None:
     expect(page.get_by_text("No problems")).to_have_count(0)
 
 
-def test_a_tab_of_the_last_release_does_not_keep_the_stream_from_a_new_one(
-    dashboard: Dashboard,
-) -> None:
-    hold_the_lock = 'navigator.locks.request("serfd /", () => new Promise(() => {}))'
-    expect_live(dashboard.open("members", setup=lambda new: new.add_init_script(hold_the_lock)))
-
-
 @pytest.mark.parametrize(
     ("path", "status", "notice"),
     [

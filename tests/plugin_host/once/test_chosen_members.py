@@ -111,7 +111,7 @@ def test_a_receipt_stands_only_for_events_with_the_same_choice(cluster):
     assert [call[3:] for call in site.calls] == ["v1", "v2"]
 
 
-def test_the_last_release_cannot_claim_an_event_that_it_takes_for_a_plain_one():
+def test_a_chosen_event_differs_from_a_plain_one_that_has_its_envelope_as_the_name():
     name = envelope("deploy", ["n1"], None)
     chosen = UserEvent(7, "deploy", b"v1", coalesce=False, envelope=name)
     unopened = UserEvent(7, name, b"v1", coalesce=False)

@@ -72,7 +72,7 @@ def test_the_lines_are_limited(site):
     assert site.start() == ["n2"]
 
 
-def test_a_stop_leaves_the_states_where_0_16_0_reads_them_and_keeps_the_marks(site):
+def test_a_stop_moves_the_states_into_the_whole_file_and_keeps_the_marks(site):
     site.store("n2")
     site.store("n3", states=[], unreaped=Gone(row("n3"), has_left=False))
     site.stop()
@@ -82,7 +82,7 @@ def test_a_stop_leaves_the_states_where_0_16_0_reads_them_and_keeps_the_marks(si
     assert site.file.entries[b"n3"] == site.entries["n3"]
 
 
-def test_the_file_of_0_16_0_counts_more_than_the_lines_from_before_its_run(site):
+def test_a_newer_whole_file_counts_more_than_the_lines_from_before_it(site):
     site.store("n2")
     stored = {"name": "bjQ=", "addr": "AAAAAA==", "port": 7946, "meta": ""}
     site.whole.write_text(json.dumps({"version": 1, "state": {"members": [stored]}}))

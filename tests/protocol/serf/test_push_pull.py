@@ -165,7 +165,7 @@ def test_between_the_steps_other_inputs_are_handled() -> None:
 
 
 def test_a_node_refutes_a_leave_that_a_peer_remembers_of_it() -> None:
-    """Without a later join intent, Serf and serfd 0.16.0 would list the node as leaving."""
+    """Without a later join intent, Serf would list the node as leaving."""
     one = OneNode("n2")
     remembered = encode_missing([], [LeaveRow(b"n1", 4, 0)])
     one.merge(claiming_left()._replace(missing=remembered))

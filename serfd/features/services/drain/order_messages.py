@@ -58,4 +58,4 @@ class Reply(Struct, frozen=True, omit_defaults=True):
     code: str = ""
     """The type of the error: one of the codes in `ERROR_CODES`, or empty."""
     knows_until_gone: bool = False
-    """Always true with a ticket. Without it, 0.16.0 refuses to order `until_gone`."""
+    """Unused. 0.17.0 sends it with a ticket, and an unknown key would be listed as a problem."""

@@ -77,7 +77,7 @@ class Orders:
             if not ask.ticket:
                 ticket = agent.random.randrange(1, 1 << 63)
                 self._ticket_expiries[member, ticket] = now + TICKET_TIME
-                return Reply(ticket=ticket, knows_until_gone=True)
+                return Reply(ticket=ticket)
             # An unknown ticket counts as expired. One that comes without an order is a cancellation
             # that has overtaken its order; it is used up, so that cannot begin.
             if self._ticket_expiries.pop(key, now) <= now or ask.order is None:

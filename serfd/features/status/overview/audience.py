@@ -11,9 +11,7 @@ from serfd.features.status.overview.event_survey import Attendance, ChosenOutcom
 from serfd.features.status.overview.outcome_tally import RUN_STATES
 from serfd.protocol.serf.choices import choice_in, why_invalid
 
-_TOO_OLD = PluginOutcome(
-    "", OutcomeState.OLDER, "runs Serf or serfd 0.16.0, so it cannot be chosen"
-)
+_TOO_OLD = PluginOutcome("", OutcomeState.OLDER, "runs Serf, so it cannot be chosen")
 
 
 class Audience:

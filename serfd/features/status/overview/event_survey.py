@@ -90,7 +90,6 @@ class EventSurvey:
         self._outcomes = LongTopic(
             agent, "/outcome", _OutcomeAsk, list[PluginOutcome], self._own_outcomes
         )
-        # It needs a topic of its own: 0.16.0 would report a `*` handler's run of the envelope.
         self._chosen_outcomes = LongTopic(
             agent, "/chosen-outcome", _OutcomeAsk, ChosenOutcomes, self._own_chosen_outcomes
         )
@@ -136,12 +135,11 @@ class EventSurvey:
         return {name for names in answers.values() if isinstance(names, list) for name in names}
 
     async def older_members(self) -> list[str]:
-        """Return the living members that know no choices, as they run Serf or 0.16.0."""
+        """Return the living members that know no choices, as they run Serf."""
         answers = await self._chosen_outcomes.survey(
             sorted(self.attendance().living), _OutcomeAsk()
         )
-        unaware = (NoAnswer.TOO_OLD, NoAnswer.ABSENT)
-        return sorted(name for name, answer in answers.items() if answer in unaware)
+        return sorted(name for name, answer in answers.items() if answer is NoAnswer.TOO_OLD)
 
     async def unfinished(self, plugin: str) -> dict[str, object]:
         """Return the reply to `serfctl deliveries -all`, for one plugin or with "" for all."""

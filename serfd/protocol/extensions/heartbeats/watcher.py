@@ -119,7 +119,7 @@ class Watcher:
         flapping_for = self.losses.flapping_for(peer.name)
         # A flapping member gets an offer that refuses it, even unasked if it relies on this node.
         if beat.wants_offer or (flapping_for and fail_after):
-            offer = Offer(math.ceil(1000 * flapping_for), can_reserve=True, zone=self.zone)
+            offer = Offer(math.ceil(1000 * flapping_for), zone=self.zone)
             self._watch_sender.send(offer, peer)
         if not flapping_for and FAIL_AFTER_MIN <= fail_after <= FAIL_AFTER_MAX:
             self._begin_monitoring(Monitor(peer, role, fail_after), beat)

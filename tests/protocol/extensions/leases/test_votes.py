@@ -143,14 +143,6 @@ def test_a_vote_shows_whether_its_voter_runs_serf_and_how_far_that_remembers():
     assert [(vote.uptime, vote.memory) for vote in votes] == [(None, inf), (5, 5)]
 
 
-@pytest.mark.parametrize("role", [Role.CANDIDATE, Role.VOTER], ids=["today", "0.16.0"])
-def test_an_unfit_voter_is_a_candidate_whichever_role_it_sends(role):
-    sent = ballot(1, 0, local_role=LocalRole(Role.CANDIDATE, b"", 9.0, is_unfit=True))
-    payload = encode_vote(replace(Table("v", 0).vote(1, "v", sent), role=role))
-    vote = decode_vote("v", sent, payload)
-    assert (vote.role, vote.is_unfit) == (Role.CANDIDATE, True)
-
-
 def test_the_highest_watermark_is_kept_unless_it_is_impossible():
     table = Table("v", 0)
     table.vote(0, "a", ballot(1, mark=90, mark_max=100))
