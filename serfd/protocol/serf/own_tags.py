@@ -14,7 +14,6 @@ from serfd.protocol.serf.members import SIGNS_TAG, tags_of
 from serfd.protocol.wire.drain_messages import READS_ALL
 from serfd.protocol.wire.maintenance_marks import MARK_SIZE, with_mark
 from serfd.protocol.wire.serf_messages import READS_NOTHING, after_tags, encode_tags
-from serfd.protocol.wire.service_messages import READS_WHOLE
 
 # These tags say that this node cannot hold a resource now, that it holds a sticky one, and that a
 # check does not pass.
@@ -83,12 +82,8 @@ class OwnTags:
         self.meta = meta
         if encode_tags({}, protocol=self._protocol):  # protocol 2 has only a role
             room = META_SIZE_MAX - len(meta)
-            if trailer := next(
-                (ending for ending in self._trailer_choices if len(ending) <= room), b""
-            ):
-                # The last byte offers to read definitions of any length. It is cut off if only the
-                # trailer fits.
-                self.meta += (trailer + READS_WHOLE)[:room]
+            fitting = (trailer for trailer in self._trailer_choices if len(trailer) <= room)
+            self.meta += next(fitting, b"")
         self.tags = dict(tags)
 
     def check_announcement(self, value: str) -> None:

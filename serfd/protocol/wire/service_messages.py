@@ -35,9 +35,6 @@ from serfd.protocol.wire.service_rows import (
 
 WHOLE_MAX = 512 * 1024
 """The most bytes that one node's encoded definitions may take."""
-READS_WHOLE = b"\x01"
-"""The byte by which a member says that it reads service definitions of any length, and not only
-excerpts. It ends the trailer after the member's tags; trailers without it have an even length."""
 _VERSION = "1"
 _SHARED_MAX = 256
 """The most characters that a decoded instance may have for its id, name, tags and checks to be

@@ -20,7 +20,6 @@ from serfd.protocol.gossip.incarnations import (
 from serfd.protocol.gossip.peer import State
 from serfd.protocol.gossip.state_requests import EXCHANGE_DELAY
 from serfd.protocol.wire.serf_messages import READS_NOTHING
-from serfd.protocol.wire.service_messages import READS_WHOLE
 from serfd.protocol.wire.swim_messages import (
     Alive,
     Dead,
@@ -183,7 +182,7 @@ def test_an_accusation_that_only_this_node_has_heard_does_not_move_it() -> None:
     one = OneNode("n2", "n3")
     one.take_effects(Connect)
     one.hear(Suspect(LEAP_MAX, "n1", "n2"), source="n3")
-    assert asked(one, entry("n1", 1, meta=b"\xff\x80" + READS_NOTHING + READS_WHOLE)) == ["n3"]
+    assert asked(one, entry("n1", 1, meta=b"\xff\x80" + READS_NOTHING)) == ["n3"]
     assert member(one, "n1") == (State.ALIVE, 1)
 
 

@@ -7,7 +7,6 @@ import pytest
 from serfd.protocol.gossip.member_table import META_SIZE_MAX, STATE_SIZE_MAX
 from serfd.protocol.gossip.peer import State
 from serfd.protocol.wire.serf_messages import READS_NOTHING
-from serfd.protocol.wire.service_messages import READS_WHOLE
 from serfd.protocol.wire.swim_messages import (
     Alive,
     Dead,
@@ -146,7 +145,7 @@ def test_rumours_about_this_node_are_refuted_immediately(rumour: Suspect | Dead 
     refutations = [m for _, m in one.take(Alive) if m.node == "n1"]
     assert refutations
     assert refutations[0].incarnation == 2
-    assert refutations[0].meta == b"\xff\x80" + READS_NOTHING + READS_WHOLE
+    assert refutations[0].meta == b"\xff\x80" + READS_NOTHING
     assert health(one) == 1
 
 

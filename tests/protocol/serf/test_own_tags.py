@@ -6,7 +6,6 @@ from serfd.base.errors import CommandError
 from serfd.protocol.serf.own_tags import OwnTags
 from serfd.protocol.wire.maintenance_marks import mark_in
 from serfd.protocol.wire.serf_messages import READS_NOTHING, encode_tags
-from serfd.protocol.wire.service_messages import READS_WHOLE
 from serfd.protocol.wire.swim_messages import Alive
 from tests.one_node import OneNode
 
@@ -20,7 +19,7 @@ def test_tags_are_deleted_then_set() -> None:
     assert tags.tags == {"role": "web", "dc": "east"}
     tags.replace(changed)
     assert tags.tags == changed
-    assert tags.meta == encode_tags(changed, protocol=5) + READS_NOTHING + READS_WHOLE
+    assert tags.meta == encode_tags(changed, protocol=5) + READS_NOTHING
 
 
 @pytest.mark.parametrize(("size", "fits"), [(505, True), (506, False)])
@@ -56,7 +55,7 @@ def test_new_tags_are_announced_with_the_next_incarnation() -> None:
     assert one.events() == [("member-update", ["n1"])]
     one.run_until(1.0)
     rumours = [m for _, m in one.take(Alive) if m.node == "n1"]
-    expected = (2, encode_tags({"role": "db"}, protocol=5) + READS_NOTHING + READS_WHOLE)
+    expected = (2, encode_tags({"role": "db"}, protocol=5) + READS_NOTHING)
     assert (rumours[-1].incarnation, rumours[-1].meta) == expected
 
 
