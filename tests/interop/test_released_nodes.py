@@ -37,6 +37,7 @@ def test_old_and_new_nodes_watch_old_and_new_members_together(agents, start_rele
     def watch_and_kill(member):
         member.join(others["go"])
         until("it is watched", lambda: "watched by new, old\n" in serfctl(member, "status").stdout)
+        assert "does not know" not in serfctl(member, "status").stdout
         all_see(others.values(), **{member.name: "alive"})
         member.signal(signal.SIGKILL)
         all_see(others.values(), **{member.name: "failed"})
