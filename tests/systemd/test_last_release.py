@@ -29,7 +29,8 @@ mkdir /srv/last /srv/this
 cp -r pyproject.toml README.md LICENSE conf packaging plugins serfd /srv/this
 tar -xf {FILES}/source.tar -C /srv/last
 python3.15 -m venv /srv/collector
-/srv/collector/bin/pip download --quiet --dest /srv/wheels /srv/this /srv/last hatchling
+/srv/collector/bin/pip download --quiet --dest /srv/wheels /srv/this hatchling
+/srv/collector/bin/pip download --quiet --dest /srv/wheels /srv/last
 cd /srv/last
 """
 """Comes before the installation. The wheels are for the upgrade, which cannot reach PyPI."""
