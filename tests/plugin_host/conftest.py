@@ -3,7 +3,6 @@
 import sys
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -12,7 +11,6 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from serfd.base.errors import CommandError, ConfigError
-from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.events import (
     Member,
@@ -23,15 +21,13 @@ from serfd.events import (
     UserEvent,
 )
 from serfd.plugin_host import loader
-from serfd.plugin_host.durable.journal import FILE, SqliteJournal
-from serfd.plugin_host.durable.syncer import Syncer
 from serfd.plugin_host.host import PluginHost
 from serfd.plugin_host.interpreter.guest_loop import GuestLoop
 from serfd.plugin_host.loader import LoadedPlugin, Loader
 from serfd.sim.cluster import Cluster
-from serfd.system.storage.writer import eagerly
 from serfd.testing.virtual_child import VirtualChild
-from serfd.testing.virtual_machine import VirtualAgent, VirtualMachine
+from serfd.testing.virtual_machine import VirtualAgent
+from tests.plugin_host.storing_host import ClockMachine, storing_host
 
 HEADER = """
 from collections.abc import Sequence
@@ -41,21 +37,6 @@ from serfd.hooks import Agent, Member, Meta, Seconds, Struct, hookimpl
 
 
 RESPONSE_MAX = 100
-
-
-class ClockMachine(VirtualMachine):
-    """Its reactor is a `Clock`, which the test moves while the cluster stands still."""
-
-    def __init__(self, cluster: Cluster, clock: Clock) -> None:
-        super().__init__(cluster, cluster.processes["n1"])
-        self.reactor = clock
-
-    def call_soon(self, function, *args) -> None:
-        self.reactor.callLater(0, function, *args)
-
-    def end(self) -> None:
-        self.driver.stop()
-        self.threads.end()
 
 
 class ObservedAgent(VirtualAgent):
@@ -247,18 +228,5 @@ def both_modes(request, monkeypatch):
 
 @pytest.fixture
 def host(agent: ObservedAgent, clock: Clock) -> Iterator[PluginHost]:
-    """A host that stores and syncs its plugins' events, as that of a daemon does."""
-
-    def open_journal(plugin: LoadedPlugin) -> SqliteJournal:
-        path = plugin.agent.state_dir / FILE
-        journal = SqliteJournal(path, clock, eagerly(agent.in_thread), is_required=plugin.durable)
-        journal.changed = syncer.sync_soon
-        journal.synced = syncer.synced
-        journals.callback(journal.abandon)
-        return journal
-
-    syncer = Syncer(None, clock, agent.in_thread)
-    with ExitStack() as journals:
-        yield PluginHost(
-            agent, clock, hook_timeout=Seconds(30), seconds=lambda: agent.time, journal=open_journal
-        )
+    with storing_host(agent, clock, seconds=lambda: agent.time) as host:
+        yield host

@@ -60,7 +60,7 @@ def services_appear(plugin, *names):
     services = [Service(id=id_, name="web", port=80) for id_ in ("x", "y")]
     instances = [Instance(member(name), service) for name in names for service in services]
     changes = (ServiceChange(before=None, after=it, healthy=1, total=1, time=0) for it in instances)
-    plugin.agent.listener(ServiceEvent(tuple(changes)))
+    plugin.agent.publish(ServiceEvent(tuple(changes)))
     plugin.clock.pump([0, 0])
 
 
