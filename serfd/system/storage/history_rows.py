@@ -3,6 +3,7 @@
 import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path
+from urllib.parse import quote
 
 
 def last_row(path: Path) -> int:
@@ -16,9 +17,8 @@ def starts_after(path: Path, row: int) -> int:
 
 
 def _number(path: Path, query: str, *values: int) -> int:
-    with (
-        suppress(sqlite3.Error),
-        closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as database,
-    ):
+    # `Path.as_uri` would import urllib.request, and with it OpenSSL.
+    uri = f"file://{quote(bytes(path.absolute()))}?mode=ro"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as database:
         return int(database.execute(query, values).fetchone()[0] or 0)
     return 0
