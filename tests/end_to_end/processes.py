@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import pytest
 
@@ -27,6 +27,9 @@ LOCAL = "-profile=local"
 """The option for short timeouts. It gossips each message only twice: with more than three members,
 one of them may learn of it only in its next push/pull."""
 LOG_LINES_SHOWN = 150
+HANDLER_OPTIONS = ("event-handler", "drop-in-dir")
+HANDLER_SETTINGS = ("event_handlers", "drop_in_dir", "plugin_dirs")
+HANDLER_PLUGINS = ("script", "webhook")
 
 
 def until_is[T](what: str, look: Callable[[], T], expected: T, limit: float = LIMIT) -> None:
@@ -49,6 +52,11 @@ class Agents:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self.all: list[AgentProcess] = []
+        self.state_for: Literal["handlers", "all", "none"] = "handlers"
+        """Which daemons get a state directory, and so a snapshot, as they do from systemd.
+
+        A `state_dir` in the configuration overrides it. Serf and `serfd agent` never get one.
+        """
 
     def start(
         self,
@@ -83,12 +91,18 @@ class Agents:
         """Return an agent that is not started yet."""
         folder = self._folder
         command = command or command_of(kind)
+        env = dict(env or {})
+        is_wanted = self.state_for == "all" or (
+            self.state_for == "handlers" and _has_handlers(options, config or {})
+        )
+        if is_wanted and command[-1] != "agent":
+            env["STATE_DIRECTORY"] = str(folder / f"{name}.state")
         all_options = list(options)
         if config is not None:
             path = folder / f"{name}.{'json' if kind == 'serf' else 'toml'}"
             path.write_text(json.dumps(config) if kind == "serf" else toml(config))
             all_options.append(f"-config-file={path}")
-        agent = AgentProcess(kind, name, command, all_options, folder=folder, env=env or {})
+        agent = AgentProcess(kind, name, command, all_options, folder=folder, env=env)
         agent.rpc_auth = (config or {}).get("rpc_auth", "")
         self.all.append(agent)
         return agent
@@ -124,6 +138,16 @@ class Agents:
             lines = agent.log().splitlines()
             print(f"--- {agent.kind} {agent.name}, the last of {len(lines)} lines:")
             print("\n".join(lines[-LOG_LINES_SHOWN:]))
+
+
+def _has_handlers(options: Sequence[str], config: Mapping[str, Any]) -> bool:
+    """Whether a daemon takes events to a user's hooks, scripts or webhooks."""
+    tables = config.get("plugins", {})
+    return (
+        any(option.lstrip("-").startswith(HANDLER_OPTIONS) for option in options)
+        or any(setting in config for setting in HANDLER_SETTINGS)
+        or any(table.get("plugin", name) in HANDLER_PLUGINS for name, table in tables.items())
+    )
 
 
 class Records:

@@ -193,6 +193,7 @@ main(["-rpc-addr=127.0.0.1:0"])
 def test_a_daemon_without_a_key_imports_no_large_library_that_it_does_not_use(
     agents, tmp_path, has_plugin
 ):
+    agents.state_for = "all"
     unused, more = {"_hashlib", "_ssl", "cryptography"}, {}
     if has_plugin:
         (tmp_path / "small.py").write_text(
@@ -223,6 +224,7 @@ def test_a_daemon_imports_what_runs_plugins_only_with_its_first_plugin(agents, t
     )
     (folder := tmp_path / "plugins.d").mkdir()
     env = {"PYTHONPROFILEIMPORTTIME": "1"}
+    agents.state_for = "none"  # or the plugin would need its journal
     agent = agents.start("serfd", "n1", f"--drop-in-dir={folder}", env=env)
     with Connection(agent.rpc_addr) as client:
         client.call("reload")

@@ -49,6 +49,7 @@ def test_a_burst_sent_through_serfd_reaches_every_agent_once_and_serfd_in_order(
 ) -> None:
     kinds: dict[str, Kind] = dict.fromkeys([f"d{i}" for i in range(ours)], "serfd")
     kinds |= dict.fromkeys([f"s{i}" for i in range(real)], "serf")
+    agents.state_for = "all"
     six = agents.cluster(kinds)
     streams = {name: Records(agent, "user") for name, agent in six.items()}
     send(six["d0"], {"Name": "first"})

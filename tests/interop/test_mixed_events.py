@@ -26,6 +26,11 @@ USER = b"\x08"
 """The packet type of messages of the Serf layer."""
 
 
+@pytest.fixture(autouse=True)
+def _state_directories(agents):
+    agents.state_for = "all"
+
+
 def is_user_event(name: str) -> Callable[[dict[str, Any]], bool]:
     return lambda record: record["Event"] == "user" and record["Name"] == name
 

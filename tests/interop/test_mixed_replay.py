@@ -12,6 +12,7 @@ OTHER = {"serf": "serfd", "serfd": "serf"}
 @pytest.mark.parametrize("tool", ["serf", SERFCTL], ids=["serf", "serfctl"])
 @pytest.mark.parametrize("kind", ["serf", "serfd"])
 def test_a_joining_agent_receives_earlier_events_only_with_replay(agents, kind, tool):
+    agents.state_for = "all"
     old = agents.start(OTHER[kind], "old")
     with old.client() as client:
         for payload in (b"v1", b"v2"):

@@ -9,6 +9,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from serfd.plugin_host.durable.journal import FILE
 from tests.end_to_end.processes import SERFCTL, SERFD, free_port, run, toml, until
 from tests.end_to_end.user_events import send_events
 
@@ -58,6 +59,12 @@ def stats(agent, place=0):
         return client.plugins()[place]
 
 
+def count_open_files(agent):
+    """Leave out the plugin's journal, which its first event opens."""
+    links = Path(f"/proc/{agent.pid}/fd").iterdir()
+    return sum(FILE not in os.path.realpath(link) for link in links)
+
+
 def has_ended(pid):
     try:
         return ") Z " in Path(f"/proc/{pid}/stat").read_text()
@@ -77,7 +84,8 @@ def has_ended(pid):
 )
 def test_a_child_is_replaced_and_gets_the_next_event(start, fault, table, why):
     agent = start(**table)
-    first, files = stats(agent)["Pid"], len(os.listdir(f"/proc/{agent.pid}/fd"))
+    first = stats(agent)["Pid"]
+    files = count_open_files(agent)
     send_events(agent, fault, "after")
     agent.wait_for_log("handled after")
     log, now = agent.log(), stats(agent)
@@ -88,7 +96,7 @@ def test_a_child_is_replaced_and_gets_the_next_event(start, fault, table, why):
     assert f"user_event('{fault}')" in now["LastError"]
     assert (now["Restarts"], now["Lost"], now["Stalls"]) == (1, 1, 0)
     assert not Path(f"/proc/{first}").exists()
-    until("no file leaks", lambda: len(os.listdir(f"/proc/{agent.pid}/fd")) <= files)
+    until("no file leaks", lambda: count_open_files(agent) <= files)
 
 
 @pytest.mark.long
