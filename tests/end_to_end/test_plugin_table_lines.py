@@ -43,6 +43,7 @@ def test_a_start_a_reload_and_a_check_name_the_line(agents, tmp_path, own_proces
         return done.stdout + done.stderr
 
     assert f"({faulty}:2)" in output_of(SERFD, "--check", "--bind=127.0.0.1", *options)
+    agents.state_for = "none"  # so that `durable = true` is an error
     agent = agents.start("serfd", "n1", *options)
     agent.wait_for_log("faulty.toml:2")
     for text, line in LINES.items():
