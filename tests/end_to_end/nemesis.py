@@ -126,7 +126,7 @@ class Node:
         program = [SERFD] if kind == "serfd" else [require("serf"), "agent"]
         self.agent = AgentProcess(
             kind, self.name, [*host.prefix, *program], options,
-            folder=folder, env={},
+            folder=folder, env={"STATE_DIRECTORY": str(folder / f"{self.name}.state")},
         )  # fmt: skip
 
     def start(self) -> None:
