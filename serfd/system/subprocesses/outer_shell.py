@@ -38,10 +38,11 @@ exit $status
 # Without a terminal, dash cannot start a process group, so one of these programs does that. Perl
 # comes first, because the leader of a session may not call setpgid(2), as some scripts do. Its
 # variable prevents a warning if serfd's locale is not installed.
+# `-t` makes it ignore PERL5OPT and PERL5LIB, and `-X` silences the warnings of `-t`.
 _GROUP_STARTERS = {
     "/usr/bin/perl": (
-        "PERL_SKIP_LOCALE_INIT=1 exec /usr/bin/perl -e "
-        "'delete $ENV{PERL_SKIP_LOCALE_INIT}; setpgrp; exec @ARGV'"
+        "PERL_SKIP_LOCALE_INIT=1 exec /usr/bin/perl -tX -e "
+        "'delete $ENV{PERL_SKIP_LOCALE_INIT}; setpgrp; exec @ARGV; exit 126'"
     ),
     "/usr/bin/setsid": "exec /usr/bin/setsid",
 }

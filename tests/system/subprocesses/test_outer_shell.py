@@ -119,6 +119,12 @@ def test_a_script_whose_group_is_killed_counts_as_cut_off(host):
     assert (shell.returncode, exits_in(host.folder)) == (137, {})
 
 
+def test_options_for_perl_reach_the_script_and_do_not_keep_it_from_starting(tmp_path):
+    host = Host(tmp_path)
+    host.env["PERL5OPT"] = "-MNo::Such"
+    assert host.run("echo $PERL5OPT") == (0, "-MNo::Such\n")
+
+
 def test_a_script_may_ask_for_a_group_of_its_own(tmp_path):
     require("perl")
     assert Host(tmp_path).run([sys.executable, "-Sc", "import os; os.setpgrp()"]) == (0, "")
