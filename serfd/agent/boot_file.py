@@ -26,6 +26,7 @@ INVOCATION_LINK = "/run/systemd/units/invocation:systemd-tmpfiles-setup.service"
 
 _ASK_SYSTEMD = ("systemctl", "show", "--property=SoftRebootsCount", "--value")
 _ANSWER_WITHIN = 2.0
+_INVOCATION_ID_LENGTH = 32
 
 _log = logging.getLogger("serfd.agent")
 
@@ -68,8 +69,14 @@ def _after(last: _Stored, mark: str) -> _Stored:
     """Return what holds when a start finds `mark`. A missing mark is no sign of a reboot."""
     if not mark or mark == last.mark:
         return last
-    boot_id = f"{last.kernel}+{mark}" if last.mark else last.id
+    # A count says nothing about an invocation id, nor the other way round.
+    is_comparable = bool(last.mark) and _is_count(mark) == _is_count(last.mark)
+    boot_id = f"{last.kernel}+{mark}" if is_comparable else last.id
     return _Stored(last.kernel, mark, boot_id)
+
+
+def _is_count(mark: str) -> bool:
+    return mark.isdigit() and len(mark) < _INVOCATION_ID_LENGTH
 
 
 def _find_mark() -> str:

@@ -58,6 +58,16 @@ def test_without_the_link_systemds_count_tells_of_a_soft_reboot(host):
     assert host.start_serfd() == host.start_serfd() != "kernel"
 
 
+def test_a_link_that_comes_or_goes_is_no_soft_reboot(host):
+    host.set_systemctl("echo 0")
+    host.invoke_unit("a")
+    host.start_serfd()
+    host.link.unlink()
+    assert host.start_serfd() == "kernel"
+    host.invoke_unit("a")
+    assert host.start_serfd() == "kernel"
+
+
 def test_an_upgrade_keeps_the_kernels_id_even_on_a_host_that_has_had_soft_reboots(host):
     host.set_systemctl("echo 3")
     assert host.start_serfd() == host.start_serfd() == "kernel"
