@@ -26,6 +26,7 @@ from serfd.hooks import RetryLater, hookimpl
 from serfd.testing import SerfCluster
 from serfd.testing.virtual_daemon import JoinOnce, VirtualDaemon
 from serfd.testing.virtual_machine import VirtualMachine
+from tests.plugin_host.stories.machine import seeded_latency
 
 STEPS = "event event tags tags crash crash leave start start start cut lossy slow pause reload"
 KINDS = ("join", "leave", "failed", "update")
@@ -207,7 +208,7 @@ class Story:
     def play(self):
         """Return the counts of calls and of faults."""
         cluster = SerfCluster(len(self.names), seed=self.seed, disable_coordinates=True)
-        with cluster.errors_allowed(), cluster:
+        with seeded_latency(self.seed), cluster.errors_allowed(), cluster:
             self.cluster, self.sim, self.calm_at = cluster, cluster.simulation, 0
             cluster.load(self.plugin(), on=self.hosts, **self.table)
             cluster.run(10)

@@ -34,6 +34,7 @@ from tests.plugin_host.resync.resync_lists import (
     ScriptFiles,
     role_of,
 )
+from tests.plugin_host.stories.machine import seeded_latency
 
 OF_MEMBERS = {
     "set_role": 10,
@@ -312,6 +313,7 @@ class Stage:
 def play(story):
     with ExitStack() as closing:
         folder = Path(closing.enter_context(TemporaryDirectory()))
+        closing.enter_context(seeded_latency(story.seed))
         cheap = {"gossip": {"probe_interval": "4s"}, "disable_coordinates": True}
         cluster = closing.enter_context(SerfCluster(4, seed=story.seed, hook_timeout="5s", **cheap))
         closing.enter_context(cluster.errors_allowed())

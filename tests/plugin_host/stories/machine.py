@@ -21,6 +21,12 @@ def without_blocking():
     return mock.patch.object(WaitBudget, "wait", return_value=False)
 
 
+def seeded_latency(seed):
+    """Return a context in which the testing kit's own machines answer after seeded delays."""
+    latency = partial(Random(f"{seed} latency").uniform, *USUAL_LATENCY)
+    return mock.patch.object(VirtualMachine, "latency", staticmethod(latency))
+
+
 class StoryMachine(VirtualMachine):
     """Use it inside `without_blocking`. Its threads work inside the context `disk_in_use()`."""
 
