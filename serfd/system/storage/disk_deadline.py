@@ -5,12 +5,13 @@ deadline never ends the work. It only releases those who wait for the result, an
 the file, who reports a problem.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail
 
-from serfd.system.timer import call_later
+from serfd.system.timer import Timer
 
 WRITE_TIME_MAX = 5.0
 """Seconds after which a read or a write counts as hanging: it is a problem, and nobody waits for
@@ -30,7 +31,10 @@ class DiskDeadline:
         """
         self._clock = clock
         self._report = report
-        self._overdue_work: set[object] = set()
+        self._timers: dict[Timer, None] = {}
+        """One for each watched work that is not overdue."""
+        self._is_paused = False
+        self._overdue_work: set[Timer] = set()
         self._unfired_waits: dict[Deferred[Any], None] = {}
 
     @property
@@ -55,18 +59,34 @@ class DiskDeadline:
         """
         if work.called and not work.paused:  # the usual case with `eagerly`, which needs no timer
             return work
-        key = object()
 
         def ended(outcome: T) -> T:
-            cancel_timer()
-            if key in self._overdue_work:
-                self._overdue_work.remove(key)
+            timer.cancel()
+            self._timers.pop(timer, None)
+            if timer in self._overdue_work:
+                self._overdue_work.remove(timer)
                 if not self.hangs:
                     self._report("")
             return outcome
 
-        cancel_timer = call_later(self._clock, WRITE_TIME_MAX, self._expire, key)
+        timer = Timer(self._clock, lambda: self._expire(timer))
+        self._timers[timer] = None
+        if not self._is_paused:
+            timer.set(WRITE_TIME_MAX)
         return work.addBoth(ended)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Let the work wait for another file, which has its own deadline; then give it 5 s anew."""
+        self._is_paused = True
+        for timer in self._timers:
+            timer.cancel()
+        try:
+            yield
+        finally:
+            self._is_paused = False
+            for timer in self._timers:
+                timer.set(WRITE_TIME_MAX)
 
     def wait[T](self, begin: Callable[[], Deferred[T]]) -> Deferred[T]:
         """Return the result of `begin()`, which may have to wait for work that is being watched.
@@ -88,9 +108,10 @@ class DiskDeadline:
         _ = work.addBoth(ended)
         return result
 
-    def _expire(self, key: object) -> None:
+    def _expire(self, timer: Timer) -> None:
         is_new = not self.hangs
-        self._overdue_work.add(key)
+        del self._timers[timer]
+        self._overdue_work.add(timer)
         if is_new:
             self._report(HANGS)
         while self._unfired_waits:

@@ -171,6 +171,13 @@ class SnapshotFile:
         async with self._file_lock:
             await self._in_thread(self._file.close)
 
+    async def _await_earlier_writes(self) -> None:
+        """Call this with `_file_lock`, for which the other writer may be waiting."""
+        written = gatherResults(self.earlier_writes())
+        if not written.called:
+            with self._appender.deadline.paused(), self._replacer.deadline.paused():
+                await written
+
     # Appending.
 
     async def _append(self) -> str:
@@ -180,7 +187,7 @@ class SnapshotFile:
             batch, self._unwritten = self._unwritten, bytearray()
             has_lines = bool(batch)
             sync = self._must_sync
-            await gatherResults(self.earlier_writes())
+            await self._await_earlier_writes()
 
             def append() -> bool:
                 is_gone = self._file.is_gone()
@@ -247,7 +254,7 @@ class SnapshotFile:
         """Let the copy be the file; without a copy, write the file in place. Raises OSError."""
         content = bytes(replacement)
         included = len(self._unwritten)
-        await gatherResults(self.earlier_writes())
+        await self._await_earlier_writes()
         await self._in_thread(
             partial(
                 self._file.replace_by, copy_descriptor, content, copied_size, sync=self._must_sync

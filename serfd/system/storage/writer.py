@@ -50,7 +50,7 @@ class Writer:
         self._needs_write = False
         self._awaiting_next_write: list[Deferred[str]] = []
         self._awaiting_this_write: list[Deferred[str]] = []
-        self._deadline = DiskDeadline(self._clock, self._report_hanging)
+        self.deadline = DiskDeadline(self._clock, self._report_hanging)
         self._is_writing = False
         self.failure = ""
         """Why the last write failed, or a message that the current one hangs; otherwise empty."""
@@ -81,15 +81,15 @@ class Writer:
         """Write the file; fires with "" or with why it failed. A hanging write is a failure."""
         # While the disk hangs, `wait` fails at once without calling `written`. The write must still
         # be asked for, so that it follows the one that hangs.
-        if self._deadline.hangs:
+        if self.deadline.hangs:
             self.write_now()
-        return self._deadline.wait(self.written).addErrback(_why_it_hangs)
+        return self.deadline.wait(self.written).addErrback(_why_it_hangs)
 
     def ended(self) -> Deferred[str]:
         """While a write is under way: fire as `answered` does, but ask for no further one."""
         ended: Deferred[str] = Deferred()
         self._awaiting_this_write.append(ended)
-        return self._deadline.wait(lambda: ended).addErrback(_why_it_hangs)
+        return self.deadline.wait(lambda: ended).addErrback(_why_it_hangs)
 
     def note(self, failure: str) -> None:
         """Report the outcome of a write or other use of the file; after a failure, plan a retry."""
@@ -118,7 +118,7 @@ class Writer:
                 waiting, self._awaiting_next_write = self._awaiting_next_write, []
                 self._awaiting_this_write = waiting
                 self._needs_write = False
-                failure = await self._deadline.watch(Deferred.fromCoroutine(self._write_once()))
+                failure = await self.deadline.watch(Deferred.fromCoroutine(self._write_once()))
                 self.note(failure)
                 for written in waiting:
                     written.callback(failure)

@@ -18,7 +18,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from twisted.internet.task import Clock
+from twisted.internet.task import Clock, deferLater
 
 from serfd.base.denials import REMEDY
 from serfd.base.errors import ConfigError
@@ -691,7 +691,7 @@ def test_a_sync_is_answered_when_it_is_done_or_hangs(disk: Disk) -> None:
 
 CHILD = """
 import os, sys
-from twisted.internet.task import Clock
+from twisted.internet.task import Clock, deferLater
 from serfd.base.metrics import Metrics
 from serfd.system.storage.snapshot_file import SnapshotFile
 from serfd.protocol.serf import snapshot
@@ -876,3 +876,30 @@ def test_a_deleted_snapshot_comes_back_whole(disk: Disk, with_directory: bool, t
         file.append(["c"])
         disk.clock.advance(FLUSH_WITHIN)
         assert (disk.read(), disk.threads.waiting) == ("a\nb\nc\n", [])
+
+
+@pytest.mark.parametrize("write", [SnapshotFile.append, SnapshotFile.replace])
+def test_lines_wait_for_earlier_writes_whose_time_does_not_count_as_a_hang(disk, caplog, write):
+    file = disk.open()
+    journals = [deferLater(disk.clock, 2 * WRITE_TIME_MAX)]
+    file.earlier_writes = lambda: journals
+    write(file, ["event-clock: 7"])
+    for _ in range(int(2 * WRITE_TIME_MAX) - 1):
+        disk.clock.advance(1)
+        disk.threads.run()
+    assert disk.read() == ""
+    disk.clock.advance(1)
+    disk.threads.run()
+    assert (disk.read(), logged_errors(caplog)) == ("event-clock: 7\n", [])
+
+
+def test_a_write_that_hangs_after_the_earlier_ones_is_noticed(disk):
+    file = disk.open()
+    journals = [deferLater(disk.clock, 3)]
+    file.earlier_writes = lambda: journals
+    disk.threads.hang = True
+    file.append(["event-clock: 7"])
+    disk.clock.pump([FLUSH_WITHIN, 3, WRITE_TIME_MAX - 1])
+    assert file.problem.current is None
+    disk.clock.advance(1)
+    assert "has not answered" in file.problem.current.cause
