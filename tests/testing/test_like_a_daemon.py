@@ -46,6 +46,15 @@ def test_a_failed_call_that_nothing_awaits_fails_the_test_and_counts(serf_cluste
     assert cluster.stats().errors == 1
 
 
+@pytest.mark.parametrize("own_process", [True, False])
+def test_a_failed_thread_that_nothing_awaits_fails_the_test_at_once(serf_cluster, own_process):
+    def act(agent):
+        agent.in_thread(int, "no number")
+
+    with pytest.raises(HookFailed, match=r"agent.in_thread\(\) has failed, and nothing has"):
+        call(serf_cluster(2), act, own_process=own_process)
+
+
 @pytest.mark.parametrize(
     "then", [lambda cluster: cluster.run(31), lambda cluster: cluster.unload()]
 )
