@@ -42,8 +42,8 @@ async def call_in_order(
             await shielded(gatherResults(calls)).addTimeout(limit / 2, clock)
         except defer.TimeoutError:
             names = ", ".join(runner.plugin.name for runner in group)
-            line = "Calling %s of %s, although an earlier plugin's has not ended after %.3g s"
-            log.warning(line, hook, names, limit / 2)
+            line = "A plugin's %s has not ended after %.3g s, and holds up %s no longer"
+            log.warning(line, hook, limit / 2, names)
         limit = max(0.0, deadline - clock.seconds())
         calls = [call(runner, limit) for runner in group]
         all_calls += calls

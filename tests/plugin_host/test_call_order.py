@@ -65,7 +65,7 @@ def test_hooks_that_hang_leave_half_of_the_time_to_the_next_group(
     assert calls == [1, 3, 4, 4]
     clock.pump([1, 0, 0])  # for cancelled hooks to clean up
     assert ended == [None]
-    assert f"Calling {hook} of last, although an earlier plugin's has not ended" in caplog.text
+    assert "and holds up last no longer" in caplog.text
 
 
 def test_a_start_that_has_waited_still_has_its_whole_time(agent, clock, host, plugins):
