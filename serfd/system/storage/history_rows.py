@@ -18,7 +18,7 @@ def starts_after(path: Path, row: int) -> int:
 
 def _number(path: Path, query: str, *values: int) -> int:
     # `Path.as_uri` would import urllib.request, and with it OpenSSL.
-    uri = f"file://{quote(bytes(path.absolute()))}?mode=ro"
-    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as database:
+    uri = f"file://{quote(bytes(path.absolute()))}"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(f"{uri}?mode=ro", uri=True)) as database:
         return int(database.execute(query, values).fetchone()[0] or 0)
     return 0

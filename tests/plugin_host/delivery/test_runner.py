@@ -88,7 +88,7 @@ def test_events_dropped_from_a_full_mailbox_are_counted_logged_once_and_reported
         def events_lost(self, count): self.agent.seen.append(count)
         """,
     )
-    start(host, plugins, "slow")
+    start(host, plugins, slow={"durable": False})  # a stored mailbox has more room
 
     def flood(gate):
         agent.user_event_happens(gate)

@@ -59,7 +59,7 @@ def test_an_event_that_a_kill_keeps_out_of_a_lagging_journal_is_replayed(monkeyp
     run = VirtualThreads.run
     with HostFleet(Setup(size=2, once=False, durable=False), seed=1) as fleet:
         with monkeypatch.context() as patch:
-            threads = fleet._daemons["n1"].machine.threads
+            threads = fleet.machine("n1").threads
             patch.setattr(threads, "run", partial(journal_lags, threads))
             event = fleet.send("n2", "job", coalesces=False)
             fleet.run(2)

@@ -61,15 +61,37 @@ def stale_calls(record):
 
 
 def needless_listings(record):
-    """A restart in the same boot lists only the events whose call it has cut off or seen fail."""
+    """A restart in the same boot lists only the events whose call it has cut off or seen fail.
+
+    The journal notes a call before it begins and after it ends, so a kill between two calls may
+    list one of their events.
+    """
     for last in (life for life in record.lives if life.ended == inf):
         lives = [life for life in record.lives if life.member == last.member]
         had_full_disk = any(full.member == last.member for full in record.full_disks)
         if had_full_disk or last.boot != lives[0].boot or any(life.has_left for life in lives):
             continue
+        killed = [life for life in lives if _is_killed_between_calls(life)]
         for event in sorted(last.listed, key=lambda event: event.number):
-            if not any(call.life in lives and not call.has_worked for call in event.calls):
+            if any(call.life in lives and not call.has_worked for call in event.calls):
+                continue
+            blamed = next((life for life in killed if _is_at_hand(life, event)), None)
+            if blamed:
+                killed.remove(blamed)
+            else:
                 yield f"{last} lists {event}, although no call has failed there"
+
+
+def _is_killed_between_calls(life):
+    return life.is_killed and all(call.ended < life.ended for call in life.calls)
+
+
+def _is_at_hand(life, event):
+    """Whether a daemon had just ended an event's call, or had yet to begin it, at its end."""
+    calls = [call for call in event.calls if call.life.member == life.member]
+    if calls:
+        return calls[-1].life is life and life.ended - calls[-1].ended <= SYNC_WITHIN
+    return event in life.accepted or life.had_before(event)
 
 
 def _is_unsynced(life, event):

@@ -126,6 +126,9 @@ class Fleet(ExitStack):
     def down(self):
         return sorted(self._lives.keys() - self._daemons.keys())
 
+    def machine(self, member):
+        return self._daemons[member].machine
+
     def run(self, seconds):
         self.sim.pass_time(seconds)
         for failure in self._errors:
@@ -222,7 +225,7 @@ class Fleet(ExitStack):
     def kill(self, member, *, down_for=None):
         self.record.note(member, "IS KILLED")
         self._lives[member].is_killed = True
-        self._lives[member].has_lost_writes = self._daemons[member].machine.threads.held_up > 0
+        self._lives[member].has_lost_writes = self.machine(member).threads.held_up > 0
         self.sim.kill(member)
         self._end(member, down_for)
 

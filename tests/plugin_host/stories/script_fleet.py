@@ -45,9 +45,6 @@ class ScriptFleet(Fleet):
     def agent(self, member):
         return self._daemons[member].agent
 
-    def machine(self, member):
-        return self._daemons[member].machine
-
     def scripts_of(self, member):
         return [self._folder / f"handlers-{member}" / "user:deploy" / name for name in SCRIPTS]
 

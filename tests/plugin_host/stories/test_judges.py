@@ -216,8 +216,14 @@ CASES = [
 
 
 def story_of(steps, setup):
+    def tell():
+        for member in story.fleet.up[1:]:  # so that n1 makes the call for its own event
+            story.fleet.machine(member).latency = lambda: 0.05
+        steps(story.fleet)
+
     story = (OrderStory if setup.once else DurableStory)(seed=1)
-    story.setup, story.tell = setup, lambda: steps(story.fleet)
+    story.setup = setup
+    story.tell = tell
     return story
 
 
