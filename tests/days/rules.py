@@ -38,7 +38,6 @@ class Rule(StrEnum):
 
 
 KNOWN_FAULTS = [
-    (Rule.FAILURE_STAYS_LISTED, "in any table"),
     (Rule.OUTCOME_OUTLASTS_RESTART, "in any table"),
     (Rule.HANDLED_NEEDS_A_HANDLER, "in any table"),
     (Rule.ORDER, "with once"),
