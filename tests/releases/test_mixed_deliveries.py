@@ -54,13 +54,14 @@ def test_an_older_member_does_not_repeat_an_event_that_another_has_skipped(
     agents, start_release, tmp_path
 ):
     config = configuration(tmp_path, once=True, event_retries=2, hook_timeout="10m")
-    old = start_release("n1", config=config)  # the first name has the first turn
+    old = start_release("n1", config=config)
     new = agents.start("serfd", "n2", config=config)
-    new.join(old)
-    all_see_exactly([old, new], {"n1": "alive", "n2": "alive"})
     (hold := tmp_path / "hold").touch()
     send(old, "broken")
     until("the call begins", (tmp_path / "calls").read_text)
+    with new.client() as client:  # only now, or the member with the quicker sync makes the call
+        client.join([old.bind], replay=True)
+    all_see_exactly([old, new], {"n1": "alive", "n2": "alive"})
     send(old, "rollback")
     until("n2 has both events", lambda: len(rows(new)) == 2)
 
