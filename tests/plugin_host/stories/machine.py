@@ -51,20 +51,22 @@ class _Threads(VirtualThreads):
         self._slow_share = slow_share
         self._disk_in_use = disk_in_use
         self.held_up = 0
-        """The number of slow calls that have not been made yet."""
+        """The number of slow calls that have not answered yet."""
 
     def run(self, pool, function, /, *args, **kwargs):
         run = partial(super().run, pool, function, *args, **kwargs)
         if self._rng.random() >= self._slow_share:
             return run()
 
-        def finish():
+        def answered(outcome):
             self.held_up -= 1
-            run().chainDeferred(answer)
+            answer.callback(outcome)
 
         answer = Deferred()
         self.held_up += 1
-        self._machine.reactor.callLater(self._rng.uniform(*SLOW_LATENCY), finish)
+        self._machine.reactor.callLater(
+            self._rng.uniform(*SLOW_LATENCY), lambda: run().addBoth(answered)
+        )
         return answer
 
     def work(self, call):

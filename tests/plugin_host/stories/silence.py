@@ -5,6 +5,8 @@ from math import inf
 from serfd.base.problem_ids import ONCE_WAIT
 from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
 from serfd.plugin_host.hook_calls import FAILURES_MAX
+from serfd.plugin_host.once.ledger import PAUSE
+from serfd.plugin_host.once.standing import YIELDS_MAX
 from tests.plugin_host.stories.record import End
 
 INVARIANT = "Never stuck in silence"
@@ -31,7 +33,7 @@ def silent_waits(record):
 
 
 def unlisted_failures(record):
-    """A member stays listed after three events have failed there, and worked at once on others."""
+    """A member stays listed after three events in a row fail there, and work at once on others."""
     for life in record.lives:
         for status in life.statuses:
             calls = [it for it in life.calls if it.ended <= status.at]
@@ -39,7 +41,7 @@ def unlisted_failures(record):
             failed = {it.event for it in calls if it.has_failed and it.began > since}
             # An event that no other member had at the time counts as lost, whatever follows.
             lost = status.lost - next(it.lost for it in life.statuses if it.at >= since)
-            blamed = sum(map(_has_worked_at_once, failed))
+            blamed = _longest_row(record, life, set(filter(_has_worked_at_once, failed)))
             if blamed - lost < FAILURES_MAX or record.was_cut(since, status.at):
                 continue
             is_outdone = all(_worked_at(it) + LAG < status.at for it in failed)
@@ -86,6 +88,24 @@ def false_alarms(record):
 
 def _worked_at(event):
     return min((it.ended for it in event.calls if it.has_worked), default=inf)
+
+
+def _longest_row(record, life, failed):
+    """Return the most of these events in a row. Those for which the member goes last end none."""
+    if len(failed) < FAILURES_MAX:
+        return len(failed)
+    longest = row = goes_last = 0
+    for event in (call.event for call in record.calls if call.has_worked):
+        if event in failed:
+            row += 1
+            longest = max(longest, row)
+            last = [call for call in event.calls if call.life is life][-1]
+            goes_last = YIELDS_MAX if last.ended > last.began + PAUSE else 1
+        elif goes_last:
+            goes_last -= 1
+        else:
+            row = 0
+    return longest
 
 
 def _has_worked_at_once(event):
