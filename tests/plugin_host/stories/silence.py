@@ -50,11 +50,15 @@ def unlisted_failures(record):
 
 
 def uncounted_losses(record):
-    """A member counts the events that have failed there, and have worked nowhere."""
+    """A member counts the events that have failed there, and have worked nowhere.
+
+    One that is superseded before its next attempt is listed as outdated instead.
+    """
     for life in record.lives:
         if life.ended == inf:
             since = life.loaded_at(inf)
             failed = {it.event for it in life.calls if it.has_failed and it.began > since}
+            failed -= {event for event, member in record.superseded if member == life.member}
             lost = [it for it in failed if record.handled_at(it) == inf]
             if (counted := life.statuses[-1].lost) < len(lost):
                 yield f"{life} counts {counted} lost events, not {lost}"
