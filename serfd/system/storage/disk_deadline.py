@@ -76,7 +76,7 @@ class DiskDeadline:
         return work.addBoth(ended)
 
     @contextmanager
-    def paused(self) -> Iterator[None]:
+    def _paused(self) -> Iterator[None]:
         """Let the work wait for another file, which has its own deadline; then give it 5 s anew."""
         self._is_paused = True
         for timer in self._timers:

@@ -175,7 +175,7 @@ class SnapshotFile:
         """Call this with `_file_lock`, for which the other writer may be waiting."""
         written = gatherResults(self.earlier_writes())
         if not written.called:
-            with self._appender.deadline.paused(), self._replacer.deadline.paused():
+            with self._appender.deadline._paused(), self._replacer.deadline._paused():
                 await written
 
     # Appending.
