@@ -26,6 +26,7 @@ INVOCATION_LINK = "/run/systemd/units/invocation:systemd-tmpfiles-setup.service"
 
 _ASK_SYSTEMD = ("systemctl", "show", "--property=SoftRebootsCount", "--value")
 _ANSWER_WITHIN = 2.0
+"""Seconds for which a systemd that does not answer may delay the start."""
 _INVOCATION_ID_LENGTH = 32
 
 _log = logging.getLogger("serfd.agent")

@@ -103,7 +103,7 @@ class Hosts:
                     raise NoAnswer(f"the daemon of {host} has ended")
                 if time.time() >= deadline:
                     raise NoAnswer(f"{host} does not {description}")
-                time.sleep(0.4)
+                time.sleep(0.4)  # between two looks at the condition
 
     def wait_for_agreement(self):
         self.wait_until(self.members, self._lists_members, "list the members with their roles")

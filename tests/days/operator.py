@@ -24,7 +24,7 @@ class Operator:
                 case Step():
                     self._take(entry)
                 case Pause():
-                    time.sleep(entry.seconds)
+                    time.sleep(entry.seconds)  # no condition: the seed has drawn this pause
 
     def _start(self, host):
         self._configure(host)

@@ -65,7 +65,7 @@ def _wait_for_rest(hosts, record):
             busy = {(row.host, row.table) for row in rows if row.state in ("waiting", "running")}
             if is_overdue or not busy:
                 return Reports(rows, stuck=behind | busy)
-        time.sleep(0.5)
+        time.sleep(0.5)  # between two looks at the condition
 
 
 def _all_rows(hosts, record):

@@ -25,7 +25,7 @@ class _Receiver(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers["Content-Length"]))
         post = json.loads(body)
         run, act = begin(post["node"], "my_post", post["text"])
-        time.sleep(DELAYS.get(act, 0))
+        time.sleep(DELAYS.get(act, 0))  # no condition: the receiver is slow on purpose
         if act in ("hang", "crash"):
             return
         note(run, "end")
