@@ -13,6 +13,11 @@ _BUSY = (429, 503)
 _DOUBTFUL = (0, 502, 504)
 
 
+def may_be_handled(reply: HttpReply, *, was_sent: bool) -> bool:
+    """Return whether a failed attempt leaves open what the receiver has done with the post."""
+    return reply.status in _DOUBTFUL and (was_sent or reply.status != 0)
+
+
 class RetryBudget:
     """Follows the attempts to post one user event. Times are in seconds since 1970."""
 
@@ -28,7 +33,7 @@ class RetryBudget:
         """Record a failed attempt."""
         if self._doubtful_at is not None:
             self._doubtful_for += max(0.0, now - self._doubtful_at)
-        is_doubtful = was_sent and reply.status in _DOUBTFUL
+        is_doubtful = may_be_handled(reply, was_sent=was_sent)
         self._doubtful_at = now if is_doubtful else None
         self._is_awaited = is_doubtful or not was_sent or reply.status in _BUSY
 

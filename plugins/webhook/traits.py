@@ -1,31 +1,33 @@
 """Tells the host how this plugin works. The host runs this file apart from the others."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
-from serfd.hooks._bundled import Traits, typed
-
-_ADVICE = "Retrying a user event needs once = true in [plugins.{}], without in_order = false"
+from serfd.hooks._bundled import Terms, Traits, typed
 
 
 def traits_of(table: Mapping[str, Any]) -> Traits:
     """Return the traits for a table that is not checked yet."""
-    posted = _user_filters(table)
+    written = typed(table.get("events", []), tuple[str, ...])
+    events = list(map(str, written)) if isinstance(written, list | tuple) else []
     has_once = typed(table.get("once"), bool) is True
-    is_in_order = typed(table.get("in_order"), bool) is not False
-    return Traits(
-        has_handlers=True,
-        posted=posted,
-        has_own_once=has_once,
-        needs_once=has_once and is_in_order and bool(posted),
-        retry_advice=_ADVICE,
+    wants_order = typed(table.get("in_order"), bool) is not False
+    is_in_order = has_once and wants_order and any(map(is_for_user, events))
+    terms = terms_for(events, has_once=has_once, is_in_order=is_in_order)
+    return Traits(has_handlers=True, needs_once=is_in_order, terms=terms)
+
+
+def terms_for(events: Iterable[str], *, has_once: bool, is_in_order: bool) -> Terms:
+    """Return the terms for the setting `events`."""
+    return Terms(
+        takes_rows=True,
+        filters=frozenset(events),
+        shares_events=has_once,
+        # The plugin's own `once` posts all events in the order of their arrival.
+        lets_changes_pass=is_in_order or not has_once,
     )
 
 
-def _user_filters(table: Mapping[str, Any]) -> frozenset[str]:
-    """Return the entries of `events` that select user events: `user` for all, or `user:NAME`."""
-    events = typed(table.get("events", []), tuple[str, ...])
-    if not isinstance(events, list | tuple):
-        return frozenset()
-    entries = ("user" if entry in ("*", "user:") else str(entry) for entry in events)
-    return frozenset(entry for entry in entries if entry.partition(":")[0] == "user")
+def is_for_user(item: str) -> bool:
+    """Whether an entry of the setting `events` selects user events."""
+    return item == "*" or item.partition(":")[0] == "user"

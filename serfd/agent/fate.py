@@ -1,7 +1,7 @@
 """`Fate`: what has been done for one event of a mailbox, by a hook, by scripts or by a post.
 
 It is stored beside its event, so after a restart it alone says what may still run. An event that
-merely waits has none, unless it is a webhook's.
+merely waits has none, unless its plugin takes its rows.
 """
 
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ from typing import Literal, TypeAlias
 from msgspec import Struct
 
 HOOK = ""
-"""The key of the record for the call of a hook, which includes a webhook's post."""
+"""The key of the record for a call that ends with the daemon: a hook's, or a request."""
 
 
 class RunRecord(Struct, frozen=True, omit_defaults=True):
@@ -27,7 +27,7 @@ class RunRecord(Struct, frozen=True, omit_defaults=True):
     error: str = ""
     output: str = ""
     is_silent: bool = False
-    """Whether the script has failed without error output, and so may only be a filter."""
+    """Whether the script has exited with 1 without any output, and so may only be a filter."""
 
 
 Runs: TypeAlias = Mapping[str, RunRecord]
@@ -41,12 +41,9 @@ class Fate(Struct, frozen=True, omit_defaults=True):
     """The boot in which the event may begin without a further sync. A kill loses no write, so in
     that boot `runs` is complete. After a power cut, the event may have begun."""
     arrived_at: float = 0.0
-    """For a webhook, when the event reached this member, in seconds since 1970; else 0."""
-
-    @property
-    def has_begun(self) -> bool:
-        """Whether a hook or a script is known to have started for the event."""
-        return any(record.state != "waiting" for record in self.runs.values())
+    """When a user event reached this member, in seconds since 1970; 0 if that is not kept."""
+    had_handler: bool = False
+    """Whether one of the plugin's handlers matched the event when it arrived."""
 
 
 NO_RUNS: Runs = {}

@@ -2,8 +2,8 @@
 
 `finding.py` imports the plugin, `checking.py` checks its hooks and settings, and `building.py`
 creates it. `options.py` declares the keys that serfd itself reads from a plugin's table.
-`hooks.py` registers the plugin with pluggy, and fires its hooks. `traits.py` has what a bundled
-plugin declares to the host.
+`hooks.py` registers the plugin with pluggy, and fires its hooks. `traits.py` and `terms.py`
+have what a bundled plugin declares to the host.
 
 Terms:
 

@@ -351,6 +351,7 @@ def test_a_plugin_whose_start_fails_is_shown_as_failing_and_started_again_while_
     awaited(host, host.stop())
     assert agent.seen[4:] == ["good stop", "bad stop"]
     assert stats(host, "bad").state == "stopped"
+    clock.advance(SYNC_WITHIN)  # for the results, whose syncer belongs to the daemon
     assert clock.getDelayedCalls() == []
 
 
@@ -380,8 +381,9 @@ def test_user_events_and_membership_events_come_in_one_order(agent, clock, host,
 
 
 def test_a_durable_plugin_gets_no_event_after_its_time_to_drain_is_over(
-    agent, clock, host, plugins
+    agent, clock, host, plugins, caplog
 ):
+    caplog.set_level(logging.INFO)
     plugins.write(
         "slow",
         """
@@ -401,7 +403,7 @@ def test_a_durable_plugin_gets_no_event_after_its_time_to_drain_is_over(
     clock.advance(15)
     turns(clock)
     assert agent.seen == ["e1"]
-    assert stats(host, "slow").waiting == 2
+    assert "plugin slow: stopping, 2 waiting events are kept" in caplog.messages
     clock.advance(15)
     assert stopped == [None]
     assert clock.getDelayedCalls() == []

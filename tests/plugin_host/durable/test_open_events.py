@@ -112,7 +112,7 @@ def test_after_the_skip_of_a_hanging_failure_a_restart_makes_up_the_next_one(sta
     assert op.begun == ["slow n3"] * 2
 
 
-def test_with_once_a_missed_event_without_a_handler_is_not_listed(start, monkeypatch):
+def test_with_once_a_missed_event_without_a_handler_is_no_failure(start, monkeypatch):
     op = start(handlers=["user:deploy=quick"], once=True)
     op.cluster.stop("n1")
     for name in "deploy", "other":
@@ -121,7 +121,7 @@ def test_with_once_a_missed_event_without_a_handler_is_not_listed(start, monkeyp
     monkeypatch.setattr(VirtualMachine, "boot", lambda _: Boot("second boot", 0.0))
     op.cluster.restart("n1")
     op.wait(3)
-    assert op.states() == {"deploy": "failed"}
+    assert op.states() == {"deploy": "failed", "other": "none"}
 
 
 @pytest.mark.parametrize(("handler", "count"), [("member-failed=page", 0), ("user:deploy=run", 1)])

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from serfd.plugin_host.delivery.script_runs import exits_in
+from serfd.plugin_host.delivery.programs import exits_in
 from serfd.system.subprocesses import outer_shell, proc_stat
 from serfd.system.subprocesses.outer_shell import script_group_of, with_exit_file
 from serfd.system.subprocesses.pid_file import Program

@@ -1,0 +1,131 @@
+"""`Admission`: decides which events get a row in a plugin's table."""
+
+import logging
+from collections.abc import Callable, Sequence
+
+from serfd.agent.event_outcomes import OutcomeState
+from serfd.agent.mailbox import Lost, Pending
+from serfd.events import MemberEvent, ServiceEvent, UserEvent
+from serfd.plugin_host.delivery.context import Context
+from serfd.plugin_host.delivery.option import Option
+from serfd.plugin_host.delivery.queue_limit import QueueLimit
+from serfd.plugin_host.delivery.row import Row
+from serfd.plugin_host.hook_calls import hook_of
+from serfd.plugin_host.loading.terms import filters_for
+
+log = logging.getLogger("serfd.hooks.runner")
+
+
+class Admission:
+    """A row is delivered in a later iteration of the reactor."""
+
+    def __init__(
+        self, context: Context, option: Option, limit: QueueLimit, wake: Callable[[], None]
+    ) -> None:
+        self._context = context
+        self._table = context.table
+        self._option = option
+        self._limit = limit
+        self._wake = wake
+        self._has_overflowed = False
+        """Whether a row has been dropped since none waited."""
+        # What an outage has cost before the plugin has named its filters.
+        self._missed_early: list[Row] = []
+        self._lost_early = 0
+        self._has_declared = False
+        self._table.has_handler = self._has_handler
+
+    def put(self, event: MemberEvent | ServiceEvent | UserEvent) -> None:
+        """Let an event of the node's wait, if it concerns the plugin."""
+        has_hook = hook_of(event) in self._context.plugin.hooks
+        if type(event) is MemberEvent:
+            if admitted := self._option.admit(event, is_wanted=has_hook):
+                self.enqueue(admitted)
+        elif not has_hook or (type(event) is UserEvent and not self._table.admits(event)):
+            return
+        elif self._context.has_no_handler(event):
+            self._table.end(Row(event), OutcomeState.NONE)  # it need not wait behind long work
+        else:
+            self.enqueue(event)
+
+    def enqueue(self, event: Pending) -> None:
+        """Give an event a row; report an overflow."""
+        table = self._table
+        if self._context.terms.keeps_apart:
+            self._limit.add(table.put_apart(event), filters_for(event))
+        else:
+            lost = table.waiting.lost
+            table.put(event)
+            if table.waiting.lost > lost:
+                self._overflowed()
+        self._wake()
+
+    def put_transient(self, event: ServiceEvent, name: str) -> None:
+        """Give a row to an event of the plugin's own, which the filter `name` matches."""
+        row = self._table.put_apart(event, is_transient=True)
+        self._limit.add(row, {name})
+        self._wake()
+
+    def review(self) -> None:
+        """Note that a row has left its lane."""
+        if self._has_overflowed and not self._table.waiting:
+            self._has_overflowed = False
+        self._limit.review()
+
+    def list_missed(self, events: Sequence[UserEvent], why: str) -> int:
+        """List the events of an outage, which do not run; return how many have a handler."""
+        rows = [Row(event) for event in events if self._context.terms.matches(event)]
+        for row in rows:
+            self._table.give_up(row, why, "not run")
+        if self._awaits_filters:
+            self._missed_early += rows
+        self._option.missed()
+        return len(rows)
+
+    def put_lost(self, count: int) -> None:
+        """Tell a plugin that handles user events of those that this member has missed for good."""
+        if self._awaits_filters:
+            self._lost_early += count
+        elif self._context.terms.matches_user_events:
+            self._table.lost += count
+            self._context.tally.dropped += count
+            self._table.put_apart(Lost(count))
+            self._wake()
+
+    def terms_changed(self) -> None:
+        """Apply the plugin's new filters to what has come before them."""
+        self._limit.recount()
+        # Between reloads, filters change only because the plugin has looked at its files again.
+        # So these handlers may have been gone before their events came.
+        if self._has_declared and not self._context.is_reloading:
+            for row in self._table.open.values():
+                row.had_handler &= self._context.terms.matches(row.event)
+        self._has_declared = True
+        missed, self._missed_early = self._missed_early, []
+        for row in missed:
+            if row.cause == "not run" and not (row.key or self._context.terms.matches(row.event)):
+                self._table.unlist(row.event)
+                row.detail = ""
+                self._table.end(row, OutcomeState.NONE)
+        lost, self._lost_early = self._lost_early, 0
+        if lost:
+            self.put_lost(lost)
+
+    @property
+    def _awaits_filters(self) -> bool:
+        terms = self._context.terms
+        return terms.takes_rows and terms.filters is None
+
+    def _has_handler(self, event: Pending) -> bool:
+        plugin = self._context.plugin
+        if self._awaits_filters or not plugin.traits.has_handlers or type(event) is Lost:
+            return False
+        return hook_of(event) in plugin.hooks and self._context.terms.matches(event)
+
+    def _overflowed(self) -> None:
+        self._context.tally.overflowed()
+        self._table.lost += 1
+        if not self._has_overflowed:
+            line = "plugin %s: %d events are waiting for it, the oldest are dropped"
+            log.warning(line, self._context.plugin.name, len(self._table.waiting) - 1)
+        self._has_overflowed = True

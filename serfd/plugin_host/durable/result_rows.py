@@ -1,0 +1,68 @@
+"""`ResultRows`: the form of a table's ended rows in the journal.
+
+User events and changes each have `ENDED_MAX` slots, which are used in turn.
+"""
+
+from collections.abc import Sequence
+
+from msgspec.structs import astuple
+
+from serfd.agent.event_outcomes import OutcomeState
+from serfd.base.text import cut, escape_line
+from serfd.plugin_host.delivery.row import PastEvent, Row, past_of
+from serfd.plugin_host.delivery.table import ENDED_MAX, LATEST_MAX, RESULT_AGE_MAX, Table
+from serfd.plugin_host.durable.journal_file import Result, Slot
+
+DETAIL_MAX = 200
+"""The most characters of a stored result's detail."""
+
+
+class ResultRows:
+    """A result has no payload, and no output of a script."""
+
+    def __init__(self, table: Table, member: str) -> None:
+        self._table = table
+        self._member = member
+        self._last_user_event = self._last_change = 0
+        """The serial numbers of the last results."""
+
+    def load(self, results: Sequence[Result]) -> None:
+        """Give the table the results of earlier daemons, which are sorted by their serials."""
+        table = self._table
+        # The table outlasts a plugin that a reload removes and adds again.
+        is_new = not (table.ended or table.ended_changes)
+        rows = []
+        for result in results:
+            if result.kind == "user":
+                self._last_user_event = result.serial
+            else:
+                self._last_change = result.serial
+            age = max(0.0, table.date() - result.time)
+            if is_new and age < RESULT_AGE_MAX and result.member == self._member:
+                rows.append(row := self._row_of(result, age))
+                (table.ended if result.kind == "user" else table.ended_changes).append(row)
+        done = (row for row in rows if row.state is not OutcomeState.FAILED)
+        table.latest += sorted(done, key=lambda row: row.ended_at)[-LATEST_MAX:]
+
+    def entry_for(self, row: Row) -> tuple[Slot, Result]:
+        """Return what to store for a row that has ended, and where."""
+        past = past_of(row)
+        if past.kind == "user":
+            self._last_user_event = serial = self._last_user_event + 1
+            slot = Slot(serial % ENDED_MAX)
+        else:
+            self._last_change = serial = self._last_change + 1
+            slot = Slot(ENDED_MAX + serial % ENDED_MAX)
+        detail = cut(escape_line(row.detail), DETAIL_MAX) if row.detail else ""
+        ending = row.state.value, row.attempts, detail, row.by
+        return slot, Result(serial, self._member, *ending, *astuple(past))
+
+    def _row_of(self, result: Result, age: float) -> Row:
+        past = PastEvent(*(getattr(result, name) for name in PastEvent.__struct_fields__))
+        row = Row(past, state=OutcomeState(result.state), attempts=result.attempts, by=result.by)
+        row.ended_at = result.time
+        row.ended_tick = self._table.seconds() - age
+        row.detail = result.detail
+        if row.state is OutcomeState.FAILED:
+            row.error = result.detail
+        return row

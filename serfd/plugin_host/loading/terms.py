@@ -1,0 +1,77 @@
+"""`Terms`: what a plugin asks of the delivery of its events.
+
+The defaults suit a plugin whose hooks do all the work. A bundled plugin may declare others: first
+in its `Traits`, and from its start on through its `WorkLink`. What is stored follows the first.
+
+A *filter* names events as in `event_handlers`: `member-join`, `user:deploy`, `*`.
+"""
+
+from collections.abc import Set
+from math import inf
+from typing import NamedTuple
+
+from serfd.events import MemberEvent, ServiceEvent, UserEvent
+
+
+class Queue(NamedTuple):
+    """One handler, whose waiting events are limited apart from those of the others."""
+
+    name: str
+    label: str
+    """The handler, as the log shows it."""
+    filters: frozenset[str]
+
+
+class Terms(NamedTuple):
+    """A plugin's rules for its rows and lanes."""
+
+    takes_rows: bool = False
+    """Whether its hooks take their rows. It then records itself what has begun and how that has
+    ended, so the return of a hook means nothing."""
+    filters: frozenset[str] | None = None
+    """The events on which it acts; None for all, or if it has yet to tell."""
+    may_gain_handlers: bool = False
+    """Whether a handler for any other event may appear before that event's turn."""
+    may_claim: bool = True
+    """Whether the option `once` may choose this member. If not, it only follows the others."""
+    shares_events: bool = False
+    """Whether the plugin agrees with other members on one that acts for all. The option `once` then
+    covers only its user events."""
+    stores_changes: bool = False
+    """Whether changes of members and services outlast a restart, as user events do."""
+    lets_changes_pass: bool = False
+    """Whether changes overtake a user event that is postponed for long."""
+    lanes: int = 1
+    """With 2, user events and changes do not wait for each other."""
+    keeps_apart: bool = False
+    """Whether no events are merged, and `queue_max` limits them instead of the mailbox's size."""
+    queues: tuple[Queue, ...] = ()
+    queue_max: int = 0
+    """The most events that may wait for each of the `queues`."""
+    stop_patience: float = inf
+    """Seconds that a stop gives the rows to begin. If finite, it leaves running work alone."""
+
+    def matches(self, event: object) -> bool:
+        """Return whether the plugin acts on an event, as far as its filters say."""
+        if self.filters is None:
+            return True
+        names = filters_for(event)
+        return not names or not self.filters.isdisjoint(names)
+
+    @property
+    def matches_user_events(self) -> bool:
+        """Whether the plugin acts on some user event."""
+        return self.filters is None or any(item.startswith(("*", "user")) for item in self.filters)
+
+
+def filters_for(event: object) -> Set[str]:
+    """Return the filters that match an event; none if it is not a kind that a filter can name."""
+    match event:
+        case UserEvent():
+            return {f"user:{event.name}", "user", "user:", "*"}
+        case MemberEvent():
+            return {event.name, "*"}
+        case ServiceEvent():
+            return {"service-changed"}
+        case _:
+            return frozenset()
