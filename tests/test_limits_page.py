@@ -14,7 +14,7 @@ PAGES = "".join(
     for page in ("reference/limits.md", "internals/bounds.md")
 )
 ROWS = re.findall(r"^\| .+ \| ([\d,.]+)( \w+)? \| `([\w.]+)\.(\w+)` \|$", PAGES, re.MULTILINE)
-UNITS = {"": 1, " s": 1, " KiB": 1 << 10, " MiB": 1 << 20}
+UNITS = {"": 1, " s": 1, " days": 86400, " KiB": 1 << 10, " MiB": 1 << 20}
 
 
 def test_every_row_of_the_tables_is_read() -> None:

@@ -42,8 +42,8 @@ class Fate(Struct, frozen=True, omit_defaults=True):
     that boot `runs` is complete. After a power cut, the event may have begun."""
     arrived_at: float = 0.0
     """When a user event reached this member, in seconds since 1970; 0 if that is not kept."""
-    had_handler: bool = False
-    """Whether one of the plugin's handlers matched the event when it arrived."""
+    handlers: int = 0
+    """How many of the plugin's handlers matched the event when it arrived."""
 
 
 NO_RUNS: Runs = {}

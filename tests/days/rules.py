@@ -38,8 +38,6 @@ class Rule(StrEnum):
 
 
 KNOWN_FAULTS = [
-    (Rule.OUTCOME_OUTLASTS_RESTART, "in any table"),
-    (Rule.HANDLED_NEEDS_A_HANDLER, "in any table"),
     (Rule.ORDER, "with once"),
 ]
 """These are judged and reported, but fail no day. Delete a line when you have mended its fault."""

@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.agent.mailbox import Lost, Pending
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
-from serfd.plugin_host.delivery.context import Context
+from serfd.plugin_host.delivery.context import DeliveryContext
 from serfd.plugin_host.delivery.option import Option
 from serfd.plugin_host.delivery.queue_limit import QueueLimit
-from serfd.plugin_host.delivery.row import Row
+from serfd.plugin_host.delivery.row import TOO_OLD, Row
 from serfd.plugin_host.hook_calls import hook_of
 from serfd.plugin_host.loading.terms import filters_for
 
@@ -20,7 +20,7 @@ class Admission:
     """A row is delivered in a later iteration of the reactor."""
 
     def __init__(
-        self, context: Context, option: Option, limit: QueueLimit, wake: Callable[[], None]
+        self, context: DeliveryContext, option: Option, limit: QueueLimit, wake: Callable[[], None]
     ) -> None:
         self._context = context
         self._table = context.table
@@ -33,7 +33,7 @@ class Admission:
         self._missed_early: list[Row] = []
         self._lost_early = 0
         self._has_declared = False
-        self._table.has_handler = self._has_handler
+        self._table.count_handlers = self._count_handlers
 
     def put(self, event: MemberEvent | ServiceEvent | UserEvent) -> None:
         """Let an event of the node's wait, if it concerns the plugin."""
@@ -76,7 +76,7 @@ class Admission:
         """List the events of an outage, which do not run; return how many have a handler."""
         rows = [Row(event) for event in events if self._context.terms.matches(event)]
         for row in rows:
-            self._table.give_up(row, why, "not run")
+            self._table.give_up(row, why, "not run", TOO_OLD)
         if self._awaits_filters:
             self._missed_early += rows
         self._option.missed()
@@ -99,7 +99,7 @@ class Admission:
         # So these handlers may have been gone before their events came.
         if self._has_declared and not self._context.is_reloading:
             for row in self._table.open.values():
-                row.had_handler &= self._context.terms.matches(row.event)
+                row.handlers = min(row.handlers, self._count_handlers(row.pending))
         self._has_declared = True
         missed, self._missed_early = self._missed_early, []
         for row in missed:
@@ -116,11 +116,11 @@ class Admission:
         terms = self._context.terms
         return terms.takes_rows and terms.filters is None
 
-    def _has_handler(self, event: Pending) -> bool:
+    def _count_handlers(self, event: Pending) -> int:
         plugin = self._context.plugin
         if self._awaits_filters or not plugin.traits.has_handlers or type(event) is Lost:
-            return False
-        return hook_of(event) in plugin.hooks and self._context.terms.matches(event)
+            return 0
+        return self._context.terms.count_handlers(event) if hook_of(event) in plugin.hooks else 0
 
     def _overflowed(self) -> None:
         self._context.tally.overflowed()

@@ -7,7 +7,7 @@ from collections import deque
 from itertools import islice
 
 from serfd.agent.mailbox import Pending
-from serfd.plugin_host.delivery.context import Context
+from serfd.plugin_host.delivery.context import DeliveryContext
 from serfd.plugin_host.delivery.option import Option
 from serfd.plugin_host.delivery.row import Row
 
@@ -18,7 +18,7 @@ AHEAD_MAX = 63
 class Ahead:
     """A batch has 1, 3, 7 … rows, for as long as the process gets through each."""
 
-    def __init__(self, context: Context, option: Option) -> None:
+    def __init__(self, context: DeliveryContext, option: Option) -> None:
         self._context = context
         self._table = context.table
         self._option = option

@@ -1,4 +1,4 @@
-"""`Context`: what the parts that serve one instance of a plugin have in common."""
+"""`DeliveryContext`: what the parts that serve one instance of a plugin have in common."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,7 +15,7 @@ from serfd.plugin_host.loading.terms import Terms
 
 
 @dataclass(eq=False, repr=False, slots=True)
-class Context:
+class DeliveryContext:
     """The runner makes it, and only the plugin's `Deliveries` changes it."""
 
     plugin: LoadedPlugin

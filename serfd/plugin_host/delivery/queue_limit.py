@@ -9,7 +9,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Set
 
 from serfd.agent.event_outcomes import OutcomeState
-from serfd.plugin_host.delivery.context import Context
+from serfd.plugin_host.delivery.context import DeliveryContext
 from serfd.plugin_host.delivery.row import Row
 from serfd.plugin_host.loading.terms import Queue, filters_for
 
@@ -24,7 +24,7 @@ log = logging.getLogger("serfd.hooks.runner")
 class QueueLimit:
     """It applies to the rows that the mailbox does not limit."""
 
-    def __init__(self, context: Context, is_about_to_begin: Callable[[Row], bool]) -> None:
+    def __init__(self, context: DeliveryContext, is_about_to_begin: Callable[[Row], bool]) -> None:
         self._context = context
         self._table = context.table
         self._is_about_to_begin = is_about_to_begin

@@ -6,10 +6,10 @@ without a place to store them are they lost.
 
 import logging
 
-from serfd.plugin_host.delivery.context import Context
+from serfd.plugin_host.delivery.context import DeliveryContext
 from serfd.plugin_host.delivery.keeping import has_stand_ins
 from serfd.plugin_host.delivery.option import Option
-from serfd.plugin_host.delivery.row import Row
+from serfd.plugin_host.delivery.row import TOO_OLD, Row
 
 REMOVED = "not run: a reload has removed its plugin"
 STOPPED = "not run: serfd has stopped while it waited"
@@ -17,7 +17,7 @@ STOPPED = "not run: serfd has stopped while it waited"
 log = logging.getLogger("serfd.hooks.runner")
 
 
-def close_remaining_rows(context: Context, option: Option) -> None:
+def close_remaining_rows(context: DeliveryContext, option: Option) -> None:
     """Close all open rows."""
     table = context.table
     if context.is_removed and not context.plugin.durable:
@@ -29,7 +29,7 @@ def close_remaining_rows(context: Context, option: Option) -> None:
         table.drop(rows)
 
 
-def leave_stored(context: Context) -> None:
+def leave_stored(context: DeliveryContext) -> None:
     """Close the rows that are stored, and leave them to the plugin's next start."""
     table = context.table
     rows = (row for row in table.open.values() if not row.is_transient)
@@ -39,13 +39,13 @@ def leave_stored(context: Context) -> None:
         log.info("plugin %s: stopping, %d waiting events are kept", context.plugin.name, len(kept))
 
 
-def _list_for_removal(context: Context, option: Option) -> None:
+def _list_for_removal(context: DeliveryContext, option: Option) -> None:
     table = context.table
     running = [run.event for run in table.running()]
     rows = [
         row
         for row in table.open.values()
-        if row.had_handler and not (row.is_transient or row.is_detached or row.event in running)
+        if row.handlers and not (row.is_transient or row.is_detached or row.event in running)
     ]
     if not rows or option.has_heirs_for(rows):
         return
@@ -56,15 +56,15 @@ def _list_for_removal(context: Context, option: Option) -> None:
     context.tally.lost(len(rows))
 
 
-def _report_dropped(context: Context, option: Option, rows: list[Row]) -> None:
+def _report_dropped(context: DeliveryContext, option: Option, rows: list[Row]) -> None:
     plugin = context.plugin
     if context.table.store.is_stored or plugin.durable:
         line = "plugin %s: stopping, %d waiting changes are not delivered"
         log.info(line, plugin.name, len(rows))
         if not (plugin.traits.takes_resync or has_stand_ins(plugin)):  # nothing makes up for them
             for row in rows:
-                if row.had_handler:
-                    context.table.give_up(row, STOPPED, "not run")
+                if row.handlers:
+                    context.table.give_up(row, STOPPED, "not run", TOO_OLD)
     elif option.has_heirs_for(rows):
         log.info("plugin %s: stopping, %d events are left to other members", plugin.name, len(rows))
     else:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from serfd.events import UserEvent
 from serfd.plugin_host.delivery.ahead import Ahead
-from serfd.plugin_host.delivery.context import Context
+from serfd.plugin_host.delivery.context import DeliveryContext
 from serfd.plugin_host.delivery.lane import IDLE, Lane, Wait, lane_for
 from serfd.plugin_host.delivery.option import Option
 from serfd.plugin_host.delivery.plugin_state import DELIVERING, PluginState
@@ -35,7 +35,7 @@ class Schedule:
     """It changes no row."""
 
     def __init__(
-        self, context: Context, option: Option, ahead: Ahead, lanes: Sequence[Lane]
+        self, context: DeliveryContext, option: Option, ahead: Ahead, lanes: Sequence[Lane]
     ) -> None:
         """`lanes` may gain a second one. If the terms ask for one again, that stays idle."""
         self._context = context

@@ -13,6 +13,8 @@ class UnderWay(NamedTuple):
     runs: dict[str, RunRecord]
     is_transient: bool
     dropped_from: frozenset[str]
+    has_lost_handler: bool
+    """Whether fewer handlers match its event than at its arrival."""
     arrived_at: float
     """In seconds since 1970; the present time if that is not known."""
     is_retry: bool

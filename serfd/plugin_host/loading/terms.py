@@ -58,6 +58,13 @@ class Terms(NamedTuple):
         names = filters_for(event)
         return not names or not self.filters.isdisjoint(names)
 
+    def count_handlers(self, event: object) -> int:
+        """Return how many handlers match an event. A plugin without `queues` counts as one."""
+        if not self.queues:
+            return int(self.matches(event))
+        names = filters_for(event)
+        return sum(not queue.filters.isdisjoint(names) for queue in self.queues)
+
     @property
     def matches_user_events(self) -> bool:
         """Whether the plugin acts on some user event."""

@@ -1,11 +1,14 @@
 """The lists that the plugins of `resync_stories.py` keep, and the ways in which they break."""
 
 from dataclasses import dataclass
+from random import Random
+from unittest.mock import patch
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from serfd.hooks import hookimpl
+from serfd.testing.virtual_machine import VirtualMachine
 
 SLOW = 3.0
 """Seconds that a slow database takes before or after its work; less than the `hook_timeout`."""
@@ -168,6 +171,21 @@ SCRIPT_STYLES = {
     "scripts for addresses": Style(lambda it: (it.ip,), has_updates=False),
     "scripts for names": Style(lambda it: (it.name, it.ip, role_of(it)), goes_by_name=True),
 }
+
+
+def slow_scripts(seed):
+    """Return a context in which each script takes some seconds after its work, so others wait."""
+    random = Random(f"slow scripts {seed}")
+    run_program = VirtualMachine.run_program
+
+    def run_slowly(machine, argv, **options):
+        seconds = random.choice([0.5, SLOW, 2 * SLOW])
+        ended = run_program(machine, argv, **options)
+        return ended.addCallback(
+            lambda result: deferLater(machine.reactor, seconds, lambda: result)
+        )
+
+    return patch.object(VirtualMachine, "run_program", run_slowly)
 
 
 class ScriptFiles:

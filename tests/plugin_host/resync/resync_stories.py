@@ -33,6 +33,7 @@ from tests.plugin_host.resync.resync_lists import (
     Database,
     ScriptFiles,
     role_of,
+    slow_scripts,
 )
 from tests.plugin_host.stories.machine import seeded_latency
 
@@ -114,6 +115,8 @@ def draw(seed):
             steps.insert(index, random.choice(steps)._replace(action="mistype_role"))
     elif style in by_tags and random.random() < 0.3:
         style = "renamed files"
+    if style in SCRIPT_STYLES and random.random() < 0.7:
+        options |= {"slow scripts"}
     return Story(seed, style, options, tuple(steps))
 
 
@@ -126,7 +129,7 @@ class Stage:
             self.list = Database(style, cluster)
         else:
             self.list = ScriptFiles(SCRIPT_STYLES[story.style], cluster, folder)
-        self._options = dict.fromkeys(story.options, True)
+        self._options = dict.fromkeys(story.options - {"slow scripts"}, True)
         self._is_loaded = False
         self._retired = set()
         self._full_since, self._freed_at = inf, inf
@@ -325,6 +328,8 @@ def play(story):
             write(path, content)
 
         closing.enter_context(patch.object(state_file, "write_atomically", write_unless_full))
+        if "slow scripts" in story.options:
+            closing.enter_context(slow_scripts(story.seed))
         return _play_on(stage, story)
 
 

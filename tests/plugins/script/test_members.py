@@ -357,7 +357,7 @@ def test_without_a_script_for_joins_an_update_moves_a_member_whose_leave_has_fai
     assert slow_script[-1] == "update"
 
 
-def test_a_failed_update_is_repeated_although_a_leave_has_waited_behind_it(
+def test_a_failed_update_is_not_repeated_once_a_later_leave_has_succeeded(
     serf_cluster, slow_script
 ):
     cluster = serf_cluster(2)

@@ -91,4 +91,4 @@ def test_a_join_that_a_leave_has_overtaken_keeps_its_tags_recorded(serf_cluster,
     cluster.leave("n2")
     cluster.restart("n2", tags={"role": "b"})
     cluster.run(400)
-    assert scripts.calls == ["join a", "leave b", "join b", "update b"]
+    assert scripts.calls == ["join a", "leave b", "join b"]

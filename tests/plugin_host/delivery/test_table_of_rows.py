@@ -1,0 +1,161 @@
+"""What an operator reads is what has happened to an event, also after a reload or a restart."""
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from serfd.plugin_host.delivery import table
+from serfd.plugin_host.durable.syncer import Syncer
+from tests.plugin_host.dead_letters.conftest import operate
+from tests.plugin_host.dead_letters.operating import notes, refusal
+from tests.plugin_host.durable.test_open_events import send, start
+from tests.plugin_host.snapshots import snapshots
+
+__all__ = ["operate", "snapshots", "start"]
+
+
+def behind_a_slow_script(start, *handlers, **settings):
+    """Return an operator whose deploy v1 waits behind a script of five minutes."""
+    op = start(handlers=["user:backup=slow", *handlers], **settings)
+    op.slow = {"slow"}
+    send(op, "backup", "b")
+    send(op, "deploy", "v1")
+    op.wait(3)
+    assert op.states()["v1"] == "waiting"
+    return op
+
+
+def rows_since(op, seconds):
+    (command,) = op.cluster._hosts["n1"].daemon.agent.plugin_host.deliveries_commands(op.name)
+    return [(row.event, row.state) for row in command.rows(is_brief=False, since=seconds)]
+
+
+@pytest.mark.parametrize("settings", [{}, {"wait": True}, {"own_process": True}])
+def test_an_event_without_a_handler_is_not_handled(start, settings):
+    op = start(handlers=["user:shop/restock=quick"], **settings)
+    send(op, "shops/restock", "wrong")
+    send(op, "shop/restock", "right")
+    op.wait(3)
+    assert op.states() == {"wrong": "none", "right": "handled"}
+
+
+def test_a_flood_of_events_without_a_handler_pushes_out_no_result(start, monkeypatch):
+    monkeypatch.setattr(table, "ENDED_MAX", 3)
+    op = start(handlers=["user:deploy=quick"])
+    send(op, "deploy", "v1")
+    op.wait(3)
+    send(op, "tick", *"abcde")
+    op.wait(3)
+    op.cluster.restart("n1")
+    assert rows_since(op, 3600) == [("user", "handled")]
+
+
+def test_a_handled_change_is_known_after_a_restart(start):
+    op = start(3, handlers=["member-failed=page"])
+    op.cluster.fail("n3")
+    op.wait(3)
+    op.cluster.restart("n1")
+    assert rows_since(op, 3600) == [("member-failed", "handled")]
+    op.wait(100)
+    assert rows_since(op, 50) == []
+
+
+@pytest.mark.parametrize("change", ["reload", "replacement"])
+def test_a_waiting_event_whose_handler_is_removed_is_listed_and_can_be_retried(start, change):
+    op = behind_a_slow_script(start, "user:deploy=deploy")
+    options = {"event_retries": 1} if change == "replacement" else {}
+    op.cluster.reload(handlers=["user:backup=slow"], **options)
+    op.wait(300)
+    assert op.rows()["v1"]["error"] == "not run: its handler was removed while it waited"
+    assert "1 failed event(s)" in notes(op)[0]
+    assert "has no handler" in refusal(op.retry("v1"))
+    op.cluster.reload(handlers=["user:deploy=deploy"], **options)
+    op.retry("v1")
+    assert (op.begun, op.states()["v1"]) == (["slow b", "deploy v1"], "handled")
+
+
+def test_the_handlers_that_remain_do_not_pass_for_the_one_that_is_removed(start):
+    op = behind_a_slow_script(start, "user:deploy=deploy", "user=audit")
+    op.cluster.reload(handlers=["user:backup=slow", "user=audit"])
+    op.wait(300)
+    assert op.rows()["v1"]["error"] == "not run: its handler has been removed"
+    op.cluster.reload(handlers=["user:deploy=deploy", "user=audit"])
+    op.retry("v1")
+    assert op.begun == ["slow b", "audit b", "audit v1", "deploy v1"]
+    assert op.states()["v1"] == "handled"
+
+
+def test_a_waiting_event_gets_an_edited_handler(start):
+    op = behind_a_slow_script(start, "user:deploy=old")
+    op.cluster.reload(handlers=["user:backup=slow", "user=new"])
+    op.wait(300)
+    assert (op.begun, op.states()["v1"], notes(op)) == (["slow b", "new v1"], "handled", [])
+
+
+def test_a_stored_event_whose_handler_is_gone_at_the_next_start_is_listed(start):
+    op = behind_a_slow_script(start, "user:deploy=deploy")
+    op.cluster.stop("n1")
+    op.cluster._hosts["n1"]._tables["script"] = {"handlers": ["user:backup=slow"]}
+    op.cluster.restart("n1")
+    op.wait(10)
+    assert op.rows()["v1"]["error"].startswith("not run: its handler was removed")
+
+
+def test_the_waiting_events_of_a_removed_table_are_listed(start):
+    op = behind_a_slow_script(start, "user:deploy=deploy")
+    op.cluster.unload()
+    op.wait(400)
+    assert op.rows()["v1"]["error"] == "not run: a reload has removed its plugin"
+    assert "add it again" in refusal(op.retry("v1"))
+    op.cluster.load("script", handlers=["user:deploy=deploy"])
+    op.retry("v1")
+    assert op.begun == ["slow b", "deploy v1"]
+
+
+def test_a_full_queue_takes_only_its_own_handler_from_an_event(start):
+    op = behind_a_slow_script(start, "user:deploy=deploy", "user:deploy,user:tick=audit", queue=2)
+    send(op, "tick", *"abcd")
+    op.wait(303)
+    assert op.begun == ["slow b", "deploy v1", "audit c", "audit d"]
+    assert op.rows()["v1"]["error"] == "script 'audit' was dropped from a full queue"
+    assert op.cluster.stats().lost == 3
+    op.retry("v1")
+    assert op.begun[4:] == ["audit v1"]
+
+
+def test_a_skipped_event_leaves_its_place_in_the_queue(start):
+    op = behind_a_slow_script(start, "user:deploy=deploy", queue=2)
+    send(op, "deploy", "v2")
+    op.wait(3)
+    op.skip("v2")
+    send(op, "deploy", "v3")
+    op.wait(303)
+    assert op.begun == ["slow b", "deploy v1", "deploy v3"]
+
+
+@pytest.mark.parametrize("ending", ["exit 1", "echo fatal; exit 2"])
+def test_a_failure_without_error_output_can_be_retried_after_a_restart(operate, tmp_path, ending):
+    fixed = tmp_path / "fixed"
+    op = operate("script", handlers=[f"user:deploy=test -e {fixed} || {{ {ending}; }}"])
+    op.send("v1")
+    op.cluster.restart("n1")
+    assert (op.states()["v1"], bool(notes(op))) == ("failed", ending != "exit 1")
+    fixed.touch()
+    op.retry("v1")
+    assert op.states()["v1"] == "handled"
+
+
+@pytest.mark.parametrize("durable", [True, None])
+def test_only_a_durable_plugins_events_wait_for_no_sync(operate, monkeypatch, durable):
+    syncs = []
+
+    async def hang(_):
+        syncs.append(Deferred())
+        await syncs[-1]
+
+    op = operate(**({"durable": True} if durable else {}))
+    op.wait(3)
+    with monkeypatch.context() as patch:
+        patch.setattr(Syncer, "_sync_journals", hang)
+        op.send("v1", wait=2)
+    assert op.done == (["v1"] if durable else [])
+    syncs.pop().callback(None)
