@@ -35,23 +35,28 @@ class Receiver:
         self.agent = agent
         self._file = file
 
+    @property
+    def handled(self) -> int:
+        """The number of events so far."""
+        return self._file.stat().st_size
+
     def handle(self, count: int, *, coalesce: bool = False) -> float:
         """Send events, each after the last reply. Return the seconds until all are handled."""
-        size = self._file.stat().st_size + count
+        size = self.handled + count
         began = time.monotonic()
         for _ in range(count):
             self.agent.client.event("load", PAYLOAD, coalesce=coalesce)
         pause = 0.0002 if count == 1 else 0.002
-        until(lambda: self._file.stat().st_size == size, "every event is handled", every=pause)
+        until(lambda: self.handled == size, "every event is handled", every=pause)
         return time.monotonic() - began
 
     def handle_command(self) -> float:
         """Run the program's `event` command. Return the seconds until its event is handled."""
-        size = self._file.stat().st_size + 1
+        size = self.handled + 1
         command = [tool(self.agent.kind), "event", f"-rpc-addr={self.agent.rpc}", "load", PAYLOAD]
         began = time.monotonic()
         with subprocess.Popen(command, stdout=subprocess.DEVNULL):
-            until(lambda: self._file.stat().st_size == size, "the event is handled", every=0.0005)
+            until(lambda: self.handled == size, "the event is handled", every=0.0005)
             return time.monotonic() - began
 
     def cpu(self) -> float:
@@ -96,7 +101,7 @@ def _measure(kind: str) -> tuple[float, float, float, float]:
 
 
 @contextmanager
-def receiver(kind: str) -> Iterator[Receiver]:
+def receiver(kind: str, *more_options: str) -> Iterator[Receiver]:
     """Start an agent of one of `KINDS`. Its files are in /var/tmp, which is on a real disk."""
     with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
         folder = Path(name)
@@ -110,7 +115,7 @@ def receiver(kind: str) -> Iterator[Receiver]:
             options.append(f"-config-file={config}")
         if kind == "hook":
             (folder / "plugins/count.py").write_text(PLUGIN.format(file=str(file)))
-        with Agent("serf" if kind == "serf" else "serfd", "n1", *options) as agent:
+        with Agent("serf" if kind == "serf" else "serfd", "n1", *options, *more_options) as agent:
             yield Receiver(agent, file)
 
 

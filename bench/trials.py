@@ -37,6 +37,7 @@ from resources import Site
 from rivals import Rival, serfd
 from services import UNPROBED, daemon
 from stand_ins import Crowd
+from stored_events import backlog_cpu, stored_event_cpu
 
 from serfd.daemon.freed_memory import TRIM_DELAY
 
@@ -318,6 +319,19 @@ TRIALS = {
     ),
     "script": Trial(
         {"script handler, CPU per event with the script's": "ms"}, side_by_side(_script)
+    ),
+    "stored-hook": Trial(
+        {"a stored event to a hook, CPU": "µs", "the same to a hook in a burst": "µs"},
+        side_by_side(partial(stored_event_cpu, "hook")),
+    ),
+    "stored-script": Trial(
+        {"a stored event to a script, CPU": "µs", "the same to a script in a burst": "µs"},
+        side_by_side(partial(stored_event_cpu, "script")),
+    ),
+    "backlog": Trial(
+        {"a run while 80 wait, CPU of the agent": "µs", "the same while 8,000 wait": "µs"},
+        side_by_side(backlog_cpu),
+        is_default=False,
     ),
     "plugins": Trial(
         {

@@ -368,7 +368,7 @@ def test_a_failed_update_is_not_repeated_once_a_later_leave_has_succeeded(
             cluster.restart("n2", tags={"role": "a"})
             cluster.run(1)
         cluster.run(200)
-    assert slow_script[-1] == "update"
+    assert slow_script[-1] == "leave"
 
 
 def test_a_leave_whose_script_waits_at_a_restart_runs_and_is_not_listed(
