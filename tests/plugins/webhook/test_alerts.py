@@ -3,6 +3,7 @@
 import pytest
 
 from plugins.webhook import timing
+from serfd.events import MemberEvent, MemberEventKind
 from tests.plugins.values import member
 from tests.plugins.webhook.firing_alerts import Firing
 
@@ -162,8 +163,8 @@ def test_a_user_event_is_an_alert_without_an_end(start, receiver):
 
 def test_a_name_that_is_not_utf8_is_posted_and_kept(start):
     cluster, firing, _ = start()
-    plugin = cluster.plugin("webhook")
-    plugin._agent.later(0, plugin.member_failed, [member("n\udcff")])
+    failure = MemberEvent(MemberEventKind.FAILED, (member("n\udcff"),))
+    cluster._hosts["n1"].daemon.host._event_happened(failure)
     cluster.run(1)
     assert firing() == [N3 | {"member": "n\ufffd"}]
     cluster.fail("n1")

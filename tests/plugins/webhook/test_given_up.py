@@ -6,7 +6,6 @@ from base64 import b64decode
 
 import pytest
 
-from serfd.base.errors import CommandError
 from tests.plugin_host.dead_letters.operating import Operator
 
 pytestmark = pytest.mark.slow
@@ -65,13 +64,11 @@ def test_every_kind_of_event_is_kept(cluster, url, tmp_path, once, own_process):
 
 
 @pytest.mark.parametrize("once", [False, True])
-def test_a_successful_post_is_not_listed_and_a_note_says_so(cluster, receiver, url, once):
+def test_a_successful_post_is_listed(cluster, receiver, url, once):
     cluster.load("webhook", url=url, events=["user"], once=once, in_order=False)
     receiver.answer = (200, {})
     cluster.user_event("deploy", b"v1")
-    assert (listed(cluster), len(receiver.posts())) == ({}, 1)
-    (note,) = Operator(cluster, "webhook").listing()["Notes"]
-    assert "successful posts are not listed" in note
+    assert (listed(cluster)["v1"]["state"], len(receiver.posts())) == ("handled", 1)
 
 
 def test_an_alert_that_is_repeated_is_listed_but_not_lost(cluster, url):
@@ -101,8 +98,6 @@ def test_a_reload_ends_the_warning_of_a_member_that_may_never_post_again(cluster
     cluster.user_event("deploy", b"v1")
     cluster.run(10)
     assert [problem.kind for problem in cluster.problems()] == ["webhook"]
-    with pytest.raises(CommandError, match="its failed posts cannot be retried or skipped"):
-        Operator(cluster, "webhook").retry("all")
     cluster.reload(**table)
     assert cluster.problems() == []
 
