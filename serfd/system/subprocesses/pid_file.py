@@ -16,8 +16,8 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from serfd.system.subprocesses.outer_shell import groups_of
-from serfd.system.subprocesses.proc_stat import START_TIME, STATE, stat_fields
+from serfd.system.subprocesses import parent_program
+from serfd.system.subprocesses.proc_stat import PARENT, START_TIME, STATE, stat_fields
 
 _log = logging.getLogger("serfd.subprocesses.pid_file")
 
@@ -34,7 +34,7 @@ class Program(NamedTuple):
     @classmethod
     def started(cls, pid: int, timeout: float | None) -> Program:
         """Return a program that has just started."""
-        return cls(pid, math.inf if timeout is None else time.monotonic() + timeout, _birth(pid))
+        return cls(pid, deadline_after(timeout), _birth(pid))
 
     @property
     def is_running(self) -> bool:
@@ -58,12 +58,15 @@ class Program(NamedTuple):
     def _signal(self, number: int) -> bool:
         if not self.is_running:
             return False
-        is_sent = False
-        for group in groups_of(self.pid):
-            with suppress(OSError):
-                os.killpg(group, number)
-                is_sent = True
-        return is_sent
+        with suppress(OSError):
+            parent = int(stat_fields(self.pid)[PARENT])
+            if _is_script_parent(parent):  # or it would store the status that the signal causes
+                os.kill(parent, parent_program.OVERDUE)
+        try:
+            os.killpg(self.pid, number)
+        except OSError:
+            return False
+        return True
 
 
 class PidFiles:
@@ -72,6 +75,17 @@ class PidFiles:
     def remember(self, file: str, pid: int, timeout: float | None) -> None:
         """Note a program that has just started."""
         write(Path(file), Program.started(pid, timeout))
+
+    def template(self, file: str, deadline: float) -> str:
+        """Return the line for the script parent to write, with `%d` for the id and the ticks."""
+        return _line("%d", deadline, f"{boot_id()}/%d", self.purpose_of(file).replace("%", "%%"))
+
+    def purpose_of(self, file: str) -> str:
+        """Return the fifth word for the file's next program, if there is one."""
+        return ""
+
+    def note_written(self, file: str, program: Program) -> None:
+        """Note a program that has just started, and whose file the script parent writes."""
 
     def last(self, file: str) -> Program | None:
         """Return the last program that was started with a file. Raises OSError."""
@@ -111,13 +125,27 @@ class PidFiles:
 
 def write(file: Path, program: Program, purpose: str = "") -> None:
     """Write a pid file, or log why that has failed."""
-    line = f"1 {program.pid} {program.deadline} {program.birth} {purpose}".rstrip()
+    line = _line(str(program.pid), program.deadline, program.birth, purpose)
     try:
         # Not `write_text`: ext4 flushes a file that was emptied and written again.
         with open(os.open(file, os.O_WRONLY | os.O_CREAT, 0o666), "wb", buffering=0) as opened:
             opened.truncate(opened.write(line.encode()))
     except OSError as error:
         _log.warning("cannot write %s, so its program may run twice: %s", file, error.strerror)
+
+
+def _line(pid: str, deadline: float, birth: str, purpose: str) -> str:
+    return f"1 {pid} {deadline} {birth} {purpose}".rstrip()
+
+
+def deadline_after(timeout: float | None) -> float:
+    """Return the `deadline` of a program that starts now."""
+    return math.inf if timeout is None else time.monotonic() + timeout
+
+
+def birth_at(ticks: int) -> str:
+    """Return the `birth` of a process that has started this long after the boot."""
+    return f"{boot_id()}/{ticks}"
 
 
 @cache
@@ -139,5 +167,15 @@ def _birth(pid: int) -> str:
         fields = stat_fields(pid)
     except OSError:
         return ""
-    is_zombie = fields[STATE] == b"Z"
-    return "" if is_zombie else f"{boot_id()}/{int(fields[START_TIME])}"
+    # The script parent reaps a script as soon as it has stored the status.
+    if fields[STATE] == b"Z" and not _is_script_parent(int(fields[PARENT])):
+        return ""
+    return birth_at(int(fields[START_TIME]))
+
+
+def _is_script_parent(pid: int) -> bool:
+    try:
+        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[:-1]
+    except OSError:
+        return False
+    return tuple(map(os.fsdecode, words)) == parent_program.ARGV

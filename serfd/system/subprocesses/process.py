@@ -22,10 +22,11 @@ from twisted.python.failure import Failure
 from serfd.base.denials import permission_hint
 from serfd.base.text import escape_line
 from serfd.config.durations import Seconds
-from serfd.system.subprocesses import outer_shell
+from serfd.system.subprocesses.group_leader import GroupLeader
 from serfd.system.subprocesses.input_pipe import filled_pipe
 from serfd.system.subprocesses.output_guard import OutputGuard
-from serfd.system.subprocesses.pid_file import PidFiles
+from serfd.system.subprocesses.pid_file import PidFiles, Program, deadline_after
+from serfd.system.subprocesses.script_parent import Request, ScriptParent
 from serfd.system.subprocesses.shebang import (
     diagnosis,
     first_line,
@@ -33,6 +34,7 @@ from serfd.system.subprocesses.shebang import (
     script_of,
     with_interpreter,
 )
+from serfd.system.subprocesses.stored_script import ExitFile, StoredScript, with_daemon_as_ppid
 from serfd.system.timer import call_later
 
 KILL_AFTER = Seconds(5.0)
@@ -54,7 +56,6 @@ _ON_DISK = PidFiles()
 _INPUT = 0
 _OUTPUTS = (1, 2)
 _NEW_PIPES = {_INPUT: "w", **dict.fromkeys(_OUTPUTS, "r")}
-_IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 # A program that had these variables could keep systemd's watchdog quiet.
 _SYSTEMD_VARIABLES = re.compile(r"NOTIFY_SOCKET|WATCHDOG_.*|LISTEN_.*")
 
@@ -89,10 +90,6 @@ LookUp: TypeAlias = Callable[[str, Callable[[], Any]], Deferred[Any]]
 """Calls a function that reads the disk on which a path is, and fires with its result."""
 
 
-Wrap: TypeAlias = Callable[[Sequence[str]], Mapping[str, str]]
-"""Returns the variables with which an `outer_shell` runs a command whose program has been found."""
-
-
 def run_process(
     reactor: Any,
     argv: Sequence[str],
@@ -103,7 +100,8 @@ def run_process(
     output_max: int,
     pid_file: str = "",
     pid_files: PidFiles = _ON_DISK,
-    wrap: Wrap | None = None,
+    exit_file: ExitFile | None = None,
+    parent: ScriptParent | None = None,
     guard_at_once: bool = True,
     look_up: LookUp = lambda _, look: execute(look),
 ) -> Deferred[ProcessResult]:
@@ -115,6 +113,9 @@ def run_process(
     when the reactor stops is left running, and so is what a program leaves in the background; their
     further output is discarded. That also holds if this process crashes: with a `pid_file` from the
     program's start if `guard_at_once`, otherwise after `GUARD_DELAY`.
+
+    With an `exit_file`, which needs a `pid_file`, `parent` starts the program and stores its status
+    for a later daemon. The default is a parent for this run alone.
 
     Fails with OSError if the program cannot be started: FileNotFoundError if it does not exist or
     is not in the PATH of `env`, PermissionError if it is not executable; both name the program.
@@ -134,20 +135,32 @@ def run_process(
         if pid_file:
             pid_files.check_ended(pid_file, KILL_AFTER)
         run.diagnosis = found.diagnosis
-        variables = env
-        if wrap:
-            variables = {**env, **wrap((found.program, *found.argv[1:]))}
-            found = _Found(outer_shell.PROGRAM, outer_shell.ARGV, b"")
+        if exit_file:
+            start_stored(found, exit_file)
+            return
         with filled_pipe(stdin) as pipe:
             files = _NEW_PIPES if pipe is None else {**_NEW_PIPES, _INPUT: pipe}
-            process = _GroupLeader(  # type: ignore[no-untyped-call]
-                reactor, found.program, found.argv, variables, None, run, childFDs=files
+            GroupLeader(  # type: ignore[no-untyped-call]
+                reactor, found.program, found.argv, env, None, run, childFDs=files
             )
-        run.result.pid = process.pid or 0
         if pid_file:
             if guard_at_once:
                 run.guard_output()
             pid_files.remember(pid_file, run.result.pid, run.time_left)
+
+    def start_stored(found: _Found, exit_file: ExitFile) -> None:
+        deadline = deadline_after(run.time_left)
+        request = Request(
+            argv=with_daemon_as_ppid((found.program, *found.argv[1:])),
+            env=env,
+            deadline=deadline,
+            pid_file=pid_file,
+            pid_template=pid_files.template(pid_file, deadline),
+            exit_file=exit_file.path,
+            token=exit_file.token,
+        )
+        run.note_program = partial(pid_files.note_written, pid_file)
+        run.start_stored(request, parent or ScriptParent(reactor), guard_at_once=guard_at_once)
 
     path = (script_of(argv) or argv[0]) if argv else ""
     looked_up = look_up(path, partial(_find_command, tuple(argv), env.get("PATH", os.defpath)))
@@ -194,43 +207,11 @@ def _find_program(argv: Sequence[str], path: str) -> str:
     return found
 
 
-class _GroupLeader(Process):
-    """A process with its own process group, which can be signalled as a whole."""
-
-    def _fork(  # type: ignore[override]
-        self,
-        path: None,
-        uid: None,
-        gid: None,
-        executable: str,
-        args: tuple[str, ...],
-        environment: Mapping[str, str],
-        *,
-        fdmap: Mapping[int, int],
-    ) -> None:
-        """Start the program. Twisted's own way cannot make it the leader of a group."""
-        # No pipe has a number below 3, because standard input, output and error are always open.
-        start = partial(
-            os.posix_spawn,
-            file_actions=[(os.POSIX_SPAWN_DUP2, ours, its) for its, ours in fdmap.items()],
-            setpgroup=0,
-            setsigdef=_IGNORED_BY_PYTHON,
-        )
-        try:
-            self.pid = start(executable, args, environment)
-        except OSError as error:
-            if error.errno not in (errno.ENOENT, errno.ENOEXEC):
-                raise
-            # A script without an interpreter, or with a missing one: let a shell run it, or say so.
-            in_shell = ("sh", "-c", 'exec "$0" "$@"', executable, *args[1:])
-            self.pid = start("/bin/sh", in_shell, environment)
-
-
 def _start_shell(
     reactor: Any, argv: Sequence[str], env: Mapping[str, str], files: Mapping[int, int]
 ) -> Process:
     """Start /bin/sh with these open files. Twisted reaps it."""
-    return _GroupLeader(  # type: ignore[no-untyped-call]
+    return GroupLeader(  # type: ignore[no-untyped-call]
         reactor, "/bin/sh", argv, env, None, ProcessProtocol(), childFDs=files
     )
 
@@ -310,7 +291,7 @@ class _Result(Deferred[ProcessResult]):
 class _Run(ProcessProtocol):
     """One program from its start to its result."""
 
-    transport: Any = field(init=False)  # a `Process`; no interface has its `pid` and `pipes`
+    transport: Any = field(init=False)  # a `Process` or a `StoredScript`
 
     _reactor: Any
     _: KW_ONLY
@@ -322,6 +303,8 @@ class _Run(ProcessProtocol):
         self.result = _Result(lambda _: self._end())
         self.diagnosis = b""
         """What is added to stderr if the program ends with an error status."""
+        self.note_program: Callable[[Program], None] = lambda _: None
+        """Is called when a `StoredScript` has started."""
         self._output = {fd: bytearray() for fd in _OUTPUTS}
         self._guard = OutputGuard(partial(_start_shell, self._reactor))
         self._began: float = self._reactor.seconds()
@@ -351,11 +334,42 @@ class _Run(ProcessProtocol):
             _ = lookup.addTimeout(self.timeout, self._reactor, give_up)
         _ = lookup.addCallback(start).addErrback(self.result.errback)
 
+    def start_stored(self, request: Request, parent: ScriptParent, *, guard_at_once: bool) -> None:
+        """Ask the script parent to start the program."""
+        self.transport = StoredScript(self._reactor, request, self)
+        # The guard comes first, because the script's first act may be to kill this process.
+        prepare = self._start_guard if guard_at_once else lambda: None
+        try:
+            with filled_pipe(self.stdin) as pipe:
+                self.transport.start(parent, pipe, prepare)
+        except OSError, ValueError:
+            self._guard.dismiss()
+            raise
+        self._begin()
+
+    def started(self, program: Program) -> None:
+        """Note the process of a `StoredScript`, and end it if it was to end meanwhile."""
+        self.result.pid = program.pid
+        self.note_program(program)
+        if self._state is _State.ENDING:
+            self._signal(signal.SIGTERM)
+        elif self._state is not _State.RUNNING:
+            self._signal(signal.SIGKILL)
+
+    def not_started(self, error: Exception) -> None:
+        """Fail: the script parent could not start the program."""
+        self._tidy_up()
+        if not self.result.called:
+            self.result.errback(error)
+
     def connectionMade(self) -> None:
-        """Write the input and start the timeout: the program is running."""
+        """Note the process of a `GroupLeader`."""
+        self.result.pid = self.transport.pid
+        self._begin()
+
+    def _begin(self) -> None:
+        """Write the input and start the timeout."""
         self._state = _State.RUNNING
-        self._pid: int = self.transport.pid
-        self._groups = [self._pid]
         if _INPUT in self.transport.pipes:  # the input is too long for a `filled_pipe`
             self.transport.writeToChild(_INPUT, self.stdin)
             self.transport.closeChildFD(_INPUT)  # takes effect when everything is written
@@ -370,8 +384,11 @@ class _Run(ProcessProtocol):
     def guard_output(self) -> None:
         """See to it that the program's output has a reader even if this process crashes."""
         if self._state is _State.RUNNING:
-            pipes = self.transport.pipes
-            self._guard.stand_by([pipes[fd].fileno() for fd in _OUTPUTS if fd in pipes])
+            self._start_guard()
+
+    def _start_guard(self) -> None:
+        pipes = self.transport.pipes
+        self._guard.stand_by([pipes[fd].fileno() for fd in _OUTPUTS if fd in pipes])
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
         """Keep the end of the output."""
@@ -382,9 +399,13 @@ class _Run(ProcessProtocol):
             del kept[: -self.output_max]
 
     def processExited(self, reason: Failure) -> None:
-        """Wait for the rest of the output: the program has ended, but its children may run on."""
+        """Take the status of a `GroupLeader`."""
         ended: Any = reason.value
-        self._status = -ended.signal if ended.signal else ended.exitCode
+        self.exited(-ended.signal if ended.signal else ended.exitCode)
+
+    def exited(self, status: int) -> None:
+        """Wait for the rest of the output: the program has ended, but its children may run on."""
+        self._status = status
         self._later(OUTPUT_GRACE, self._leave_background)
 
     def processEnded(self, reason: Failure) -> None:
@@ -405,6 +426,8 @@ class _Run(ProcessProtocol):
         if self._state is not _State.RUNNING:
             return
         self._state = _State.ENDING
+        if isinstance(self.transport, StoredScript):
+            self.transport.cut_off()
         self._signal(signal.SIGTERM)
         self._later(KILL_AFTER, self._kill)
 
@@ -416,27 +439,23 @@ class _Run(ProcessProtocol):
     def _give_up(self) -> None:
         # Only a process that is stuck in the kernel or runs as another user gets here.
         if self._status is None:
-            log.warning("cannot kill process %d; leaving it running", self._pid)
+            log.warning("cannot kill process %d; leaving it running", self.result.pid)
             self._status = -signal.SIGKILL
         self._close_pipes()
         self._finish()
 
     def _signal(self, number: int) -> None:
-        """Signal the program's whole group, and that of its outer shell."""
-        # The groups are remembered, because a script's children may outlast the outer shell.
-        if self._status is None:
-            found = outer_shell.groups_of(self._pid)
-            self._groups += [group for group in found if group not in self._groups]
-        for group in self._groups:
-            self._signal_group(group, number)
-
-    def _signal_group(self, group: int, number: int) -> None:
+        """Signal the program's whole group."""
+        group = self.result.pid
+        if not group:  # `started` makes up for it
+            return
         try:
             os.killpg(group, number)
         except ProcessLookupError:
             # The group has ended, or there is none because Twisted no longer calls `_fork`.
-            with suppress(ProcessExitedAlready):
-                self.transport.signalProcess(number)
+            if isinstance(self.transport, Process):
+                with suppress(ProcessExitedAlready):
+                    self.transport.signalProcess(number)
         except PermissionError as error:
             log.warning("cannot send signal %d to process group %d: %s", number, group, error)
 
@@ -463,12 +482,12 @@ class _Run(ProcessProtocol):
 
     def _settle(self) -> None:
         """Finish, but after SIGTERM wait until the whole group has ended."""
-        if self._state is _State.ENDING and any(map(_group_lives, self._groups)):
+        if self._state is _State.ENDING and _group_lives(self.result.pid):
             self._later(_GROUP_POLL_INTERVAL, self._settle)
         else:
             self._finish()
 
-    def _finish(self) -> None:
+    def _tidy_up(self) -> None:
         if self._state is _State.OVER:
             return
         self._state = _State.OVER
@@ -477,7 +496,10 @@ class _Run(ProcessProtocol):
             self._reactor.removeSystemEventTrigger(self._shutdown_trigger)
         for cancel in self._timer_cancellers:
             cancel()
-        if self.result.called:  # the caller has cancelled it
+
+    def _finish(self) -> None:
+        self._tidy_up()
+        if self.result.called:  # the caller has cancelled it, or it has finished before
             return
         assert self._status is not None
         if self._status > 0:

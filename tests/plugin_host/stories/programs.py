@@ -56,7 +56,7 @@ class ScriptMachine(StoryMachine):
         super().__init__(fleet.sim, process, slow_share=fleet.setup.slow_share)
         self._fleet, self._life = fleet, life
 
-    def run_program(self, argv, *, stdin, timeout, pid_file, wrap=None, **_):
+    def run_program(self, argv, *, stdin, timeout, pid_file, exit_file=None, **_):
         fleet, now, member = self._fleet, self.cluster.now, self._life.member
         if self.running_for(pid_file) is not None:
             return fail(BlockingIOError(errno.EAGAIN, "it is still running"))
@@ -71,7 +71,7 @@ class ScriptMachine(StoryMachine):
             began=now,
             deadline=now + (timeout or inf),
             pid_file=pid_file,
-            exit_file=wrap and wrap.args,
+            exit_file=exit_file,
         )
         fleet.programs.append(program)
         fleet.record.note(member, "RUNS", script, event, program.plan)
@@ -111,7 +111,7 @@ def program_ends(fleet, program, status):
         return
     program.ended, program.has_worked = fleet.sim.now, status == 0
     fleet.record.note(program.life, "ENDS", program.script, program.event, "with", status)
-    if program.exit_file and status >= 0:  # a signal ends that shell too
+    if program.exit_file and status >= 0:  # a script that is cut off leaves no status
         token, file = program.exit_file
         Path(file).write_text(f"{token} {status}\n")
     if program.life.ended == inf:

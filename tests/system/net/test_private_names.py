@@ -34,7 +34,7 @@ def test_the_reactor_polls_as_twisteds_does_if_a_name_is_gone(monkeypatch, reque
 
 
 def test_a_program_without_a_group_of_its_own_still_times_out(monkeypatch, reactor, run_until):
-    monkeypatch.delattr("serfd.system.subprocesses.process._GroupLeader._fork")
+    monkeypatch.delattr("serfd.system.subprocesses.group_leader.GroupLeader._fork")
     ended = run_process(reactor, ["sleep", "9"], env=os.environ, timeout=0.05, output_max=1)
     run_until(lambda: reapAllProcesses() or ended.called)
     assert ended.result.status == -signal.SIGTERM

@@ -22,7 +22,7 @@ class Disk:
         self.clock, self.hangs, self.waiting, self.started = Clock(), True, [], []
         self.problems = []
         self.lookups = Lookups(self.in_thread, self.clock, self.report)
-        monkeypatch.setattr(process, "_GroupLeader", lambda *args, **_: self.started.append(args))
+        monkeypatch.setattr(process, "GroupLeader", lambda *args, **_: self.started.append(args))
 
     def in_thread(self, work):
         if not self.hangs:

@@ -1,0 +1,316 @@
+"""What a script notices of the parent that stores its exit status, and what a later daemon does."""
+
+import errno
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from twisted.internet.defer import CancelledError
+from twisted.internet.process import reapAllProcesses
+
+from serfd.plugin_host.delivery.programs import exits_in
+from serfd.system.subprocesses import stored_script
+from serfd.system.subprocesses.pid_file import PidFiles
+from serfd.system.subprocesses.proc_stat import PARENT, STATE, stat_fields
+from serfd.system.subprocesses.process import run_process
+from serfd.system.subprocesses.script_parent import ScriptParent
+from serfd.system.subprocesses.stored_script import ExitFile, with_daemon_as_ppid
+from tests.end_to_end.processes import until
+from tests.programs import require
+
+pytestmark = pytest.mark.slow
+
+WAITING = "touch $LANE.ready; until [ -e go ]; do sleep 0.02; done"
+
+
+class Host:
+    """Starts scripts as the daemon does. A line is text, and a file is a list of words."""
+
+    def __init__(self, folder, reactor, run_until):
+        self.folder = folder
+        self.env = {"PATH": os.environ["PATH"], "PWD": str(folder), "LANE": "user"}
+        self.parent = ScriptParent(reactor)
+        self._reactor = reactor
+        self._run_until = run_until
+
+    def file(self, text, *arguments):
+        path = self.folder / "deploy-the-shop"
+        path.write_text(text)
+        path.chmod(0o755)
+        return [str(path), *arguments]
+
+    def start(self, command, lane="user", timeout=None, **options):
+        """Return the Deferred of a run, whose token is the name of its lane."""
+        return run_process(
+            self._reactor,
+            ["/bin/sh", "-c", command] if isinstance(command, str) else command,
+            env={**self.env, "LANE": lane},
+            timeout=timeout,
+            output_max=8192,
+            pid_file=f"{self.folder}/{lane}.pid",
+            exit_file=ExitFile(lane, f"{self.folder}/{lane}.exit"),
+            parent=self.parent,
+            **options,
+        )
+
+    def start_waiting(self, before="", lane="user", **options):
+        """Start a line that runs until `let_go`, and wait until its pid file names it."""
+        run = self.start(f"{before}{WAITING}", lane, **options)
+        self.until(lambda: run.pid and (self.folder / f"{lane}.ready").exists())
+        self.until(lambda: self.program(lane))
+        return run
+
+    def let_go(self):
+        (self.folder / "go").touch()
+
+    def program(self, lane="user"):
+        return PidFiles().last(f"{self.folder}/{lane}.pid")
+
+    def until(self, condition):
+        self._run_until(lambda: reapAllProcesses() or condition())
+
+    def result(self, run):
+        """Return the result of a run, or its exception."""
+        results = []
+        run.addCallbacks(results.append, lambda failure: results.append(failure.value))
+        self.until(lambda: results)
+        return results[0]
+
+    def run(self, command, **options):
+        """Return the status, which a later daemon must find too, and all output."""
+        result = self.result(self.start(command, **options))
+        assert exits_in(self.folder) == {"user": result.status}
+        return result.status, (result.stdout + result.stderr).decode()
+
+    def parent_pid(self):
+        return int(self.run(self.file("#!/bin/sh\necho $PPID"))[1])
+
+
+@pytest.fixture
+def host(tmp_path, reactor, run_until, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    host = Host(tmp_path, reactor, run_until)
+    yield host
+    host.let_go()
+    host.parent = None
+
+
+def parent_of(pid):
+    return int(stat_fields(pid)[PARENT])
+
+
+def has_ended(pid):
+    with suppress(OSError):
+        return stat_fields(pid)[STATE] == b"Z"
+    return True
+
+
+def test_a_script_is_the_only_process_with_its_name_its_words_or_its_tables_directory(host):
+    require("pgrep")
+    text = f'#!/bin/sh\necho $$; pgrep -f "$0"; pgrep -f "$1"; pgrep -f {host.folder}'
+    _, output = host.run(host.file(text, f"release-{os.getpid()}"))
+    own, *found = output.split()
+    assert found == [own] * 3
+
+
+def test_the_parent_looks_neither_like_serfd_nor_like_python_and_has_no_secret(host, monkeypatch):
+    monkeypatch.setenv("DEPLOY_TOKEN", "swordfish")
+    folder = Path(f"/proc/{host.parent_pid()}")
+    assert (folder / "comm").read_text() == "script-parent\n"
+    assert (folder / "cmdline").read_text() == "script-parent\0-SP\0"
+    assert "swordfish" not in (folder / "environ").read_text()
+
+
+def test_a_script_gets_its_words_and_no_variable_or_file_of_the_parent(host):
+    host.env |= {"LC_ALL": "C", "PERL_UNICODE": "no", "PYTHONHOME": "/no", "text": "it's\n$1 é"}
+    text = 'printf "[%s]" "$@"; env | sort; ls /proc/self/fd'
+    command = host.file(f"#!/bin/sh\n{text}", "a 'b'", "", "{c} $d %d")
+    direct = subprocess.check_output(command, env=host.env, text=True, close_fds=False)
+    assert host.run(command) == (0, direct)
+
+
+def test_a_script_neither_ignores_nor_blocks_a_further_signal(host, reactor):
+    command = [require("grep"), "-E", "^Sig(Ign|Blk)", "/proc/self/status"]
+    direct = host.result(run_process(reactor, command, env={}, timeout=None, output_max=99))
+    assert host.run(command) == (0, direct.stdout.decode())
+
+
+def test_input_and_variables_may_be_longer_than_a_pipe(host):
+    host.env |= {f"LONG_{number}": "x" * 100_000 for number in range(12)}
+    _, output = host.run("wc -c; echo ${#LONG_11}", stdin=b"x" * 3_000_000)
+    assert output.split() == ["3000000", "100000"]
+
+
+def test_one_parent_serves_all_scripts_and_keeps_none_of_their_files(host):
+    parent = host.parent_pid()
+    files = os.listdir(f"/proc/{parent}/fd")
+    waiting = host.start_waiting(lane="members")
+    assert parent_of(waiting.pid) == host.parent_pid() == parent
+    host.let_go()
+    assert host.result(waiting).status == 0
+    assert os.listdir(f"/proc/{parent}/fd") == files
+
+
+def test_a_script_inherits_the_daemons_present_directory_and_umask(host, monkeypatch):
+    first_parent = host.parent_pid()
+    (host.folder / "other").mkdir()
+    monkeypatch.chdir("other")
+    assert host.run("pwd -P") == (0, f"{host.folder}/other\n")
+    usual = os.umask(0o137)
+    try:
+        assert host.run("umask") == (0, "0137\n")
+    finally:
+        os.umask(usual)
+    until("the first parent has ended", lambda: has_ended(first_parent))
+
+
+def test_a_line_has_a_shell_of_its_own_which_leads_its_group(host):
+    code = "import os, sys; print(sys.argv[1], os.getpid(), os.getpgrp())"
+    _, output = host.run(f"exec {sys.executable} -Sc '{code}' $$")
+    named, own, group = output.split()
+    assert named == own == group
+
+
+@pytest.mark.parametrize("name", ["dash", "bash", "busybox"])
+def test_a_line_finds_the_daemon_in_ppid_but_a_shell_that_it_starts_does_not(name, monkeypatch):
+    shell = require(name)
+    can_assign = stored_script._can_assign_ppid(shell)
+    monkeypatch.setattr(stored_script, "_can_assign_ppid", lambda _: can_assign)
+    monkeypatch.setattr(os, "getpid", lambda: 4711)
+    line = "echo $PPID ${PPID} $$; /bin/sh -c 'echo $PPID'; exit"
+    _, *arguments = with_daemon_as_ppid(("/bin/sh", "-c", line))
+    output = subprocess.check_output(["sh", *arguments], executable=shell)
+    plain, in_braces, own, of_inner_shell = map(int, output.split())
+    assert (plain, in_braces, of_inner_shell) == (4711, 4711, own)
+
+
+@pytest.mark.parametrize("is_file", [False, True])
+def test_a_script_may_signal_its_own_group_and_succeed(host, is_file):
+    names = "TERM HUP INT USR1"
+    text = f"trap '' {names}; for name in {names}; do kill -$name 0 && kill -$name -$$; done"
+    assert host.run(host.file(f"#!/bin/sh\n{text}") if is_file else text) == (0, "")
+
+
+def test_the_daemon_gets_a_signal_that_a_file_sends_to_its_parent_but_no_other(host):
+    received = []
+    usual = signal.signal(signal.SIGHUP, lambda number, _: received.append(number))
+    try:
+        os.kill(host.parent_pid(), signal.SIGHUP)
+        assert (host.run("true"), received) == ((0, ""), [])
+        assert host.run(host.file("#!/bin/sh\nkill -HUP $PPID")) == (0, "")
+        assert received == [signal.SIGHUP]
+    finally:
+        signal.signal(signal.SIGHUP, usual)
+
+
+@pytest.mark.parametrize(
+    ("line", "status"), [("exit 3", 3), ("exit 137", 137), ("kill 0", 143), ("kill -1 0", 129)]
+)
+def test_a_failure_is_stored(host, line, status):
+    assert host.run(line) == (status, "")
+
+
+def test_a_script_whose_group_is_killed_counts_as_cut_off(host):
+    assert host.result(host.start("kill -9 0")).status == 137
+    assert exits_in(host.folder) == {}
+
+
+def test_a_script_may_ask_for_a_group_of_its_own(host):
+    assert host.run([sys.executable, "-Sc", "import os; os.setpgrp()"]) == (0, "")
+
+
+def test_a_file_without_an_interpreter_runs_and_a_missing_interpreter_is_a_failure(host):
+    assert host.run(host.file("echo $1", "word")) == (0, "word\n")
+    status, output = host.run(host.file("#!/no/such/shell\n"))
+    assert status in (126, 127)
+    assert "deploy-the-shop" in output
+
+
+def test_a_script_that_cannot_start_fails_and_the_next_one_runs(host):
+    assert host.result(host.start(["true", "x" * 200_000])).errno == errno.E2BIG
+    assert isinstance(host.result(host.start(["true", "a\0b"])), ValueError)
+    assert host.run("true") == (0, "")
+
+
+def test_a_script_runs_even_if_its_files_cannot_be_written(host, caplog):
+    (host.folder / "user.exit").mkdir()
+    (host.folder / "user.pid").symlink_to("no/such/folder")
+    assert host.result(host.start("exit 3")).status == 3
+    assert "user.pid, so its program may run twice: No such file" in caplog.text
+
+
+def test_a_script_that_is_cancelled_before_it_has_started_blocks_its_lane_and_is_ended(host):
+    run = host.start(WAITING)
+    run.cancel()
+    assert isinstance(host.result(host.start("true")), BlockingIOError)
+    assert isinstance(host.result(run), CancelledError)
+    host.until(lambda: host.program() and not host.program().is_running)
+    assert exits_in(host.folder) == {}
+
+
+def test_a_script_that_the_daemon_ends_counts_as_cut_off_whatever_its_status(host):
+    run = host.start_waiting("trap 'exit 0' TERM; ")
+    run.cancel()
+    assert isinstance(host.result(run), CancelledError)
+    host.until(lambda: not host.program().is_running)
+    assert exits_in(host.folder) == {}
+
+
+@pytest.mark.parametrize("end", ["end", "kill"])
+def test_a_later_daemon_cuts_off_the_group_of_an_overdue_script_and_no_other(host, end):
+    other = host.start_waiting(lane="members")
+    host.until(lambda: host.program("members"))
+    # The reactor stands still from here on, as if its daemon had gone.
+    overdue = host.start("trap 'exit 0' TERM; sleep 600 & echo $! > child; wait", timeout=0.001)
+    child = host.folder / "child"
+    until("the script runs", lambda: host.program() and child.exists() and child.read_text())
+    assert getattr(host.program(), end)()
+    until("it has ended", lambda: not host.program().is_running)
+    until("so has its child", lambda: has_ended(int(child.read_text())))
+    host.let_go()
+    host.result(overdue)
+    assert host.result(other).status == 0
+    assert exits_in(host.folder) == {"members": 0}
+
+
+def test_a_script_that_a_shutdown_ends_counts_as_cut_off_whatever_its_status(host):
+    run = host.start_waiting("trap 'exit 0' TERM; ")
+    os.kill(parent_of(run.pid), signal.SIGTERM)
+    os.kill(run.pid, signal.SIGTERM)
+    assert (host.result(run).status, exits_in(host.folder)) == (143, {})
+
+
+def test_a_script_counts_as_running_until_its_status_is_stored(host):
+    run = host.start_waiting()
+    parent = parent_of(run.pid)
+    os.kill(parent, signal.SIGSTOP)
+    try:
+        host.let_go()
+        until("the script has ended", lambda: has_ended(run.pid))
+        assert host.program().is_running
+    finally:
+        os.kill(parent, signal.SIGCONT)
+    until("it counts as ended", lambda: not host.program().is_running)
+    assert exits_in(host.folder) == {"user": 0}
+    host.result(run)
+
+
+def test_an_idle_parent_that_has_died_is_replaced(host):
+    parent = host.parent_pid()
+    os.kill(parent, signal.SIGKILL)
+    until("it has died", lambda: has_ended(parent))
+    assert host.parent_pid() != parent
+
+
+def test_a_script_whose_parent_dies_keeps_its_lane_until_its_end(host, caplog):
+    run = host.start_waiting()
+    os.kill(parent_of(run.pid), signal.SIGKILL)
+    host.until(lambda: "has died" in caplog.text)
+    assert not run.called
+    assert host.result(host.start("true", lane="members")).status == 0
+    host.let_go()
+    assert host.result(run).status_text == "signal: killed"
