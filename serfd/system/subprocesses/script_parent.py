@@ -176,6 +176,8 @@ class _Connection:
                 self._forget(number).not_started(error)
             case parent_program.ENDED:
                 self._forget(number).ended(value)
+            case _:
+                raise AssertionError(kind)
 
     def _note_death(self) -> None:
         log.warning("the parent of the running scripts has died, so they count as killed")

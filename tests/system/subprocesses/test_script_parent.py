@@ -307,7 +307,7 @@ def test_an_idle_parent_that_has_died_is_replaced(host):
 
 
 def test_a_script_whose_parent_dies_keeps_its_lane_until_its_end(host, caplog):
-    run = host.start_waiting()
+    run = host.start_waiting("exec >/dev/null 2>&1; ")
     os.kill(parent_of(run.pid), signal.SIGKILL)
     host.until(lambda: "has died" in caplog.text)
     assert not run.called
