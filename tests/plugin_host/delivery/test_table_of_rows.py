@@ -7,7 +7,7 @@ from serfd.plugin_host.delivery import table
 from serfd.plugin_host.durable.syncer import Syncer
 from tests.plugin_host.dead_letters.conftest import operate
 from tests.plugin_host.dead_letters.operating import notes, refusal
-from tests.plugin_host.durable.test_open_events import send, start
+from tests.plugin_host.slow_scripts import send, start
 from tests.plugin_host.snapshots import snapshots
 
 __all__ = ["operate", "snapshots", "start"]

@@ -1,48 +1,17 @@
 """An event stays open while its scripts outlast its hook, and then is stored and listed."""
 
-from contextlib import ExitStack
-
 import pytest
-from twisted.internet.task import deferLater
 
 from serfd.agent.last_run import Boot
 from serfd.client.envelopes import envelope
 from serfd.features.rpc_commands import change_delivery
 from serfd.testing.virtual_machine import VirtualMachine
-from tests.plugin_host.dead_letters.operating import Operator, notes
+from tests.plugin_host.dead_letters.operating import notes
+from tests.plugin_host.slow_scripts import send, start
 from tests.plugin_host.snapshots import snapshots  # noqa: F401 - a fixture
-from tests.plugins.script.script_host import result
 
+__all__ = ["start"]
 pytestmark = pytest.mark.usefixtures("snapshots")
-
-
-@pytest.fixture
-def start(serf_cluster, tmp_path, monkeypatch):
-    """Returns the `Operator` of `script` on n1. The script `slow` takes five minutes."""
-    with ExitStack() as stack:
-
-        def start(size=2, **table):
-            cluster = serf_cluster(size, state_dir=str(tmp_path))
-            stack.enter_context(cluster.errors_allowed())
-            stack.callback(cluster.close)
-            op = Operator(cluster, "script")
-
-            def run(machine, argv, *, stdin, **_):
-                op.begun.append(f"{argv[-1]} {stdin.decode().split()[0]}")
-                is_slow = argv[-1] == "slow" and op.slow
-                return deferLater(machine.reactor, 300 if is_slow else 0, result)
-
-            monkeypatch.setattr(VirtualMachine, "run_program", run)
-            cluster.load("script", **table)
-            op.wait()
-            return op
-
-        yield start
-
-
-def send(op, name, *payloads):
-    for payload in payloads:
-        op.cluster.simulation.user_event("n2", name, payload.encode(), coalesce=False)
 
 
 @pytest.mark.parametrize("own_process", [False, True])
