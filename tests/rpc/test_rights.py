@@ -220,7 +220,9 @@ KEYED = {"encrypt_key": "MDEyMzQ1Njc4OWFiY2RlZg=="}
         ({"keyring_file": "keys"}, "127.0.0.1", False, Right.STATUS),
         (KEYED, "127.0.0.1", True, Right.SERF),
         ({**KEYED, "rpc_anonymous": "read"}, "127.0.0.1", True, Right.READ),
-        (KEYED, "0.0.0.0", False, Right.ADMIN),
+        (KEYED, "0.0.0.0", False, Right.STATUS),
+        (KEYED, "0.0.0.0", True, Right.ADMIN),
+        ({}, "0.0.0.0", False, Right.ADMIN),
         (KEYED, None, False, Right.ADMIN),
         ({"rpc_users": {"ada": "admin"}}, "127.0.0.1", False, Right.WRITE),
         ({**KEYED, "rpc_users": {"ada": "read"}}, None, False, Right.STATUS),
@@ -233,6 +235,25 @@ def test_the_default_right_of_another_user(settings, address, as_serf, right):
     rules = Rules.of(config, host=address, as_serf=as_serf)
     caller = Caller(is_local=True, uid=STRANGER, account=ACCOUNTS[STRANGER])
     assert rules.right_of(caller, has_auth=bool(config.rpc_auth)) is right
+
+
+@pytest.mark.parametrize("address", ["0.0.0.0", "::", "10.0.0.7"])
+def test_a_member_with_a_key_takes_no_orders_from_another_host(host, address):
+    daemon = host(Rules.of(Config(**KEYED), host=address))
+    event = {"Name": "deploy", "Payload": b"", "Coalesce": False}
+    other_host = daemon.client(None, host="10.0.0.9")
+    for command, body in ("event", event), ("members", None), ("leave", None):
+        assert "set rpc_auth" in error_of(other_host, command, body)
+    assert error_of(daemon.client(ROOT, host="10.0.0.7"), "event", event) == ""
+
+
+@pytest.mark.parametrize(
+    ("settings", "as_serf"),
+    [({}, False), (KEYED, True), (KEYED | {"rpc_anonymous": "admin"}, False)],
+)
+def test_rpc_that_the_operator_has_opened_serves_another_host(host, settings, as_serf):
+    daemon = host(Rules.of(Config(**settings), host="0.0.0.0", as_serf=as_serf))
+    assert error_of(daemon.client(None, host="10.0.0.9"), "reload") == ""
 
 
 def test_serfs_name_keeps_serfs_commands_but_those_on_keys(host, join_n2):

@@ -127,6 +127,17 @@ def test_rpc_on_the_network_without_a_token_causes_a_warning(
     assert all("without rpc_auth" in warning for warning in found)
 
 
+@pytest.mark.parametrize(
+    ("anonymous", "as_serf", "warns"),
+    [("auto", False, False), ("auto", True, True), ("admin", False, True)],
+)
+def test_a_member_with_a_key_warns_only_if_its_rpc_is_open(
+    anonymous: str, as_serf: bool, warns: bool
+) -> None:
+    keyed = Config(encrypt_key="A" * 22 + "==", rpc_anonymous=anonymous)
+    assert len(list(exposed(keyed, [], rpc_host="0.0.0.0", as_serf=as_serf))) == warns
+
+
 def test_remote_maintenance_without_a_key_causes_a_warning() -> None:
     [warning] = exposed(Config(remote_maint=True), [], rpc_host=None)
     assert warning.startswith("remote_maint is on without a key")
