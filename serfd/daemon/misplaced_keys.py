@@ -13,11 +13,25 @@ from serfd.base.problems import NodeProblem
 from serfd.config.services import ServiceSettings
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.config.value_checks import decode_key
+from serfd.daemon.lone_variables import names_a_variable
 from serfd.plugin_host.loading.drop_ins import Refusal
 
 
 def refuse_unprotected_start(config: Config, refusals: Sequence[Refusal]) -> None:
-    """Raise ConfigError if the only key or RPC token is in the table of a refused drop-in."""
+    """Raise ConfigError if the only key or RPC token protects nothing.
+
+    It may be in [tags] or in the table of a refused drop-in, or be the name of a variable.
+    """
+    if "keyring_file" in config.tags and not config.has_key:
+        raise ConfigError(
+            "keyring_file is in [tags], where it encrypts nothing, so serfd does not start. "
+            f"{ABOVE_TABLES}"
+        )
+    if names_a_variable(config.rpc_auth):
+        raise ConfigError(
+            "rpc_auth is the name of a variable, which serfd does not expand and anybody can "
+            "guess, so serfd does not start. Write the token itself, or use [from_env]"
+        )
     missing = [] if config.has_key else ["encrypt_key", "keyring_file"]
     missing += [] if config.rpc_auth else ["rpc_auth"]
     for refusal in refusals:

@@ -1,4 +1,4 @@
-"""A key or a token has been appended to a file, whose last table is that of a drop-in."""
+"""A key or a token has been appended to a file, or is the name of a variable."""
 
 import pytest
 
@@ -49,6 +49,20 @@ def test_the_start_is_refused_instead_of_running_unprotected(serfd, table, key):
     assert KEY not in done.stdout + done.stderr
 
 
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ('[tags]\nkeyring_file = "keys.json"', "keyring_file is in [tags]"),
+        ('rpc_auth = "${S3SAME}"', "rpc_auth is the name of a variable"),
+    ],
+)
+def test_a_keyring_as_a_tag_or_a_variable_as_the_token_prevents_the_start(serfd, text, cause):
+    done = serfd(text)
+    assert done.returncode == EXIT_CONFIG
+    assert cause in done.stderr
+    assert "S3SAME" not in done.stdout + done.stderr
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "env", "status"),
@@ -59,6 +73,11 @@ def test_the_start_is_refused_instead_of_running_unprotected(serfd, table, key):
         (f'encrypt_key = "{KEY}"\n[plugins.pager]\nrpc_auth = "a"', {}, EXIT_CONFIG),
         ('rpc_auth = "a"\n[plugins.pager]\nrpc_auth = "a"', {}, EXIT_DROP_INS),
         ('[plugins.pager]\nencrypt_key = ""', {}, EXIT_DROP_INS),
+        ('[tags]\nkeyring_file = "a"', {}, EXIT_CONFIG),
+        (f'encrypt_key = "{KEY}"\n[tags]\nkeyring_file = "a"', {}, 0),
+        ('rpc_auth = "$RPC_TOKEN"', {}, EXIT_CONFIG),
+        ('rpc_auth = "$RPC_TOKEN"', {"MAINPID": "1"}, 0),
+        ('rpc_auth = "$X39FQ2X7LM4W"', {}, 0),
         (f'[plugins.vault]\nencrypt_key = "{KEY}"\nother = 1', {}, EXIT_DROP_INS),
     ],
 )
@@ -68,7 +87,9 @@ def test_the_check_refuses_only_a_start_that_loses_a_protection(serfd, text, env
 
 @pytest.mark.slow
 def test_keyring_file_as_a_tag_is_a_problem_until_a_reload_finds_it_gone(agents, tmp_path):
-    agent = agents.start("serfd", "n1", config={"tags": {"keyring_file": "keys.json"}})
+    agent = agents.start("serfd", "n1", config={"tags": {"role": "web"}})
+    (tmp_path / "n1.toml").write_text('tags.keyring_file = "keys.json"')
+    assert run(SERFCTL, "reload", "-rpc-addr", agent.rpc_addr).returncode == 0
     assert "keyring_file is in [tags]" in run(SERFCTL, "status", "-rpc-addr", agent.rpc_addr).stdout
     (tmp_path / "n1.toml").write_text("")
     assert run(SERFCTL, "reload", "-rpc-addr", agent.rpc_addr).returncode == 0
