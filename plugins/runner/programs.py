@@ -9,6 +9,7 @@ from logging import ERROR, INFO
 from typing import Any
 
 from serfd.hooks import Agent, permission_hint
+from serfd.hooks._bundled import output_without_secrets
 
 from .history import OUTPUT_MAX, EndedRun, KeptRuns
 from .jobs import Job, job_file
@@ -196,4 +197,4 @@ def _ending(status: int | None) -> str:
 
 
 def _text(output: bytes) -> str:
-    return output.decode("utf-8", "replace")
+    return output_without_secrets(output).decode("utf-8", "replace")

@@ -6,7 +6,7 @@ are also hidden in other texts, such as the output of a program that quotes its 
 """
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from serfd.config.outside import outside_texts
 
@@ -32,11 +32,22 @@ Any other word may be a token, such as the topic in a URL of ntfy."""
 
 _longest_first: list[str] = []
 """The secrets, in an order in which none is replaced before another that contains it."""
+_whole_longest_first: list[str] = []
+"""Likewise, the `WholeSecret`s."""
 
 
-def set_outside_secrets(lists: Iterable[list[str]]) -> None:
-    """Take the `OutsideText`s in these lists as the secrets of this process."""
+class WholeSecret(str):
+    """A secret from outside as it was given, or the password in its URL; not just a word of it.
+
+    Only `output_without_secrets` hides these. Other texts keep a URL's host, and lose its words.
+    """
+
+
+def set_outside_secrets(lists: Collection[list[str]]) -> None:
+    """Take the `OutsideText`s and `WholeSecret`s in these lists as the secrets of this process."""
     _longest_first[:] = sorted(outside_texts(*lists), key=len, reverse=True)
+    whole = (secret for secrets in lists for secret in secrets if isinstance(secret, WholeSecret))
+    _whole_longest_first[:] = sorted(whole, key=len, reverse=True)
 
 
 def without_outside_secrets(text: str) -> str:
@@ -44,6 +55,17 @@ def without_outside_secrets(text: str) -> str:
     if not _longest_first:
         return text
     return sparing_source_words(_hide_pieces, without_whole(_longest_first, text))
+
+
+def output_without_secrets(output: bytes) -> bytes:
+    """Return a program's output without the whole secrets, and with all other bytes as they are.
+
+    Pieces stay, because other programs read the output: a secret URL may have the word `staging`.
+    """
+    if not _whole_longest_first:
+        return output
+    text = output.decode(errors="surrogateescape")
+    return without_whole(_whole_longest_first, text).encode(errors="surrogateescape")
 
 
 def without_whole(secrets: Sequence[str], text: str) -> str:

@@ -13,10 +13,14 @@ import re
 from collections.abc import Iterable, Mapping
 from urllib.parse import quote, quote_plus
 
-from serfd.config.outside import OutsideText
 from serfd.config.outside_secrets import HIDDEN as HIDDEN
 from serfd.config.outside_secrets import LENGTH_MIN as LENGTH_MIN
-from serfd.config.outside_secrets import set_outside_secrets, without_outside_secrets, without_whole
+from serfd.config.outside_secrets import (
+    WholeSecret,
+    set_outside_secrets,
+    without_outside_secrets,
+    without_whole,
+)
 
 URL = re.compile(r"://([^\s/?#]*@)?([^\s/?#]*)(\S*)")
 """Matches a URL from the end of its scheme; the groups are the user, the host and the rest."""
@@ -25,6 +29,8 @@ SECRET_NAME = re.compile(r"token|secret|passw|key|auth(?!ority)", re.IGNORECASE)
 FORMER_MAX = 4096
 """The most secrets of earlier configurations that stay hidden after a reload."""
 
+_PUNCTUATION = "\"'`)],.:;"
+"""What may follow a URL in a sentence."""
 _SUBSTITUTION = r"`[^`]*`|\$\((?:[^()]|\([^()]*\))*\)|\$\{[^}]*\}"
 _PREPARATION = r"cd[ \t]+(?:-[-LP][ \t]+)*|\d*[<>]+[&\s]*|\|\|\s*(?:exit[ \t]+|(?=exit\b))"
 """What makes the next word a directory for `cd`, a redirection's target, or part of `|| exit`."""
@@ -57,8 +63,18 @@ def redacted(text: str) -> str:
 
 def without_secrets(text: str) -> str:
     """Return `text` without the known secrets, but with its URLs, which may be examples."""
-    found = {secret for secrets in _secrets.values() for secret in secrets if secret in text}
+    quoted = [secret for secrets in _secrets.values() for secret in secrets if secret in text]
+    found = {secret for secret in quoted if not isinstance(secret, WholeSecret)}
     return without_whole(sorted(found, key=lambda known: (-len(known), known)), text)
+
+
+def without_urls_of(command: str, text: str) -> str:
+    """Return `text` with only the scheme, host and port of those URLs that a command line has."""
+
+    def shown(url: re.Match[str]) -> str:
+        return _host_in_sentence(url) if url[0].rstrip(_PUNCTUATION) in command else url[0]
+
+    return URL.sub(shown, text)
 
 
 def program_of(command: str) -> str:
@@ -88,14 +104,16 @@ def remember_secrets(node: str, values: Iterable[str], *, is_reload: bool = Fals
     A reload keeps the earlier values, which plugins use until they have been replaced. An
     `OutsideText` among the values is hidden by `without_outside_secrets` too.
     """
+    # One text may be a secret of several types.
     forms = dict.fromkeys(
-        OutsideText(form) if isinstance(value, OutsideText) else form
+        (type(value), form)
         for value in values
         if len(value) >= LENGTH_MIN
         for form in _forms_of(value)
     )
-    former = [secret for secret in _secrets.get(node, ()) if is_reload and secret not in forms]
-    _secrets[node] = [*former[-FORMER_MAX:], *forms]
+    earlier = _secrets.get(node, []) if is_reload else []
+    former = [secret for secret in earlier if (type(secret), secret) not in forms]
+    _secrets[node] = [*former[-FORMER_MAX:], *(kind(form) for kind, form in forms)]
     set_outside_secrets(_secrets.values())
 
 
@@ -129,5 +147,5 @@ def host_only(user: str | None, host: str, rest: str) -> str:
 def _host_in_sentence(url: re.Match[str]) -> str:
     """Return `host_only` of a URL, and the punctuation that follows the URL."""
     user, host, rest = url.groups()
-    path = rest.rstrip("\"'`)],.:;")
+    path = rest.rstrip(_PUNCTUATION)
     return host_only(user, host, path) + rest[len(path) :]

@@ -26,6 +26,7 @@ from serfd.config.files import locate
 from serfd.config.outside import OUTSIDE_TABLES, OutsideText, outside_texts
 from serfd.config.outside_errors import hide_outside_values, hiding_outside_values
 from serfd.config.outside_types import typed
+from serfd.config.redaction import known_secrets
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.plugin_host.interpreter.plugin_modules import forget_module
@@ -375,7 +376,7 @@ class Loader:
             check_tls_files(found, settings)
             return held if is_same else replace(held, table=table, settings=settings)
         try:
-            await held.child.ask("check_settings", table, blocking=self._blocking)
+            await held.child.ask("check_settings", table, known_secrets(), blocking=self._blocking)
         except UnavailableError:
             return None  # its process has ended
         return held if is_same else replace(held, table=table)

@@ -212,6 +212,7 @@ def confined(monkeypatch, tmp_path, caplog):
     monkeypatch.setattr(socket, "getaddrinfo", unknown_host)
     monkeypatch.setattr(redaction, "_secrets", {})
     monkeypatch.setattr(outside_secrets, "_longest_first", [])
+    monkeypatch.setattr(outside_secrets, "_whole_longest_first", [])
     monkeypatch.setenv("PATH", os.fspath(tmp_path))
     monkeypatch.chdir(tmp_path)
     for name, script in {"program": PROGRAM, "telltale": TELLTALE}.items():

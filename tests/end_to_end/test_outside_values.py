@@ -27,6 +27,25 @@ def user_event(settings):
     Path("used").write_text(repr(settings))
     raise ValueError(f"the gateway refuses {settings.account}")
 """
+PRINTER = """
+import os
+import sys
+from serfd.hooks import Struct, hookimpl
+
+class Settings(Struct):
+    url: str
+
+@hookimpl
+def reload(settings): pass
+
+@hookimpl
+def user_event(event, settings):
+    if event.name == "export":
+        os.dup2(os.open("exported", os.O_WRONLY | os.O_CREAT), 1)
+    print(event.name, settings.url, "to postgres in production")
+    print(event.name, "fails", repr(settings), file=sys.stderr)
+"""
+DB_URL = "postgres://app:first-sesame@db1.internal/production"
 
 
 def serfctl(agent, *arguments):
@@ -64,6 +83,42 @@ def test_the_check_of_a_service_names_the_line_and_not_the_value(tmp_path):
     assert ended.returncode == EXIT_CONFIG
     assert "tcp is '<hidden>'" in ended.stderr
     assert "a.toml:2" in ended.stderr
+
+
+@pytest.mark.slow
+def test_a_secret_that_a_plugin_prints_reaches_its_own_file_but_not_the_log(agents, tmp_path):
+    (tmp_path / "plugins.d").mkdir()
+    (tmp_path / "plugins.d/db.py").write_text(PRINTER)
+    (tmp_path / "url").write_text(DB_URL)
+    config = {"drop_in_dir": "plugins.d", "from_file": {"plugins": {"db": {"url": "url"}}}}
+    daemon = agents.start("serfd", "n1", config=config)
+    serfctl(daemon, "event", "-wait", "connect")
+    rotated = DB_URL.replace("first", "second")
+    (tmp_path / "url").write_text(rotated)
+    serfctl(daemon, "reload")
+    serfctl(daemon, "event", "-wait", "reconnect")
+    serfctl(daemon, "event", "-wait", "export")
+    for name in "connect", "reconnect":
+        daemon.wait_for_log(f"{name} <hidden> to postgres in production")
+        daemon.wait_for_log(f"{name} fails Settings(url='<hidden>')")
+    assert "sesame" not in daemon.log()
+    assert f"export {rotated} to" in (tmp_path / "exported").read_text()
+
+
+@pytest.mark.slow
+def test_a_job_shows_and_stores_no_whole_secret_but_keeps_the_words_of_one(agents, tmp_path):
+    job = {"command": ["sh", "-xc", 'echo "$DB_URL" first-sesame production'], "unsigned": True}
+    config = {
+        "state_dir": str(tmp_path / "state"),
+        "plugins": {"runner": {"jobs": {"dump": job}}},
+        "from_env": {"plugins": {"runner": {"secret": "DB_URL"}}},
+    }
+    daemon = agents.start("serfd", "n1", config=config, env={"DB_URL": DB_URL})
+    shown = serfctl(daemon, "run", "dump")
+    [record] = (tmp_path / "state").rglob("runs/*.json")
+    for text in shown, record.read_text():
+        assert "+ echo <hidden> <hidden> production" in text
+        assert "sesame" not in text
 
 
 @pytest.mark.slow

@@ -19,6 +19,7 @@ import msgpack
 from msgspec import Struct
 
 from serfd.config.outside import OutsideText
+from serfd.config.outside_secrets import WholeSecret
 
 MESSAGE_MAX = 64 << 20
 """The most bytes of one message."""
@@ -45,6 +46,7 @@ _BUILT_IN: Mapping[type, _Form] = {
     date: _Form(lambda when: [when.isoformat()], date.fromisoformat),
     time: _Form(lambda when: [when.isoformat()], time.fromisoformat),
     OutsideText: _Form(lambda text: [str(text)], OutsideText),
+    WholeSecret: _Form(lambda text: [str(text)], WholeSecret),
 }
 _SUBCLASSED: Mapping[type, Callable[[Any], object]] = {
     str: str.__str__, bytes: bytes, int: int, float: float,

@@ -12,6 +12,8 @@ import time
 from dataclasses import dataclass
 from typing import Protocol
 
+from serfd.config.outside_secrets import output_without_secrets
+
 READER_WAIT = 0.5
 """Seconds for which `print` waits for a reader that takes nothing."""
 QUEUE_WAIT_MAX = 10.0
@@ -63,12 +65,20 @@ class ChildOutput:
 
     def write(self, data: bytes) -> None:
         """Write or hand over all bytes. A full disk or a closed pipe drops them, with no error."""
-        rest = memoryview(data)
         try:
+            rest = memoryview(self._without_secrets(data))
             while rest:
                 rest = rest[self._write_some(rest) :]
         except OSError:
             return
+
+    def _without_secrets(self, data: bytes) -> bytes:
+        """Hide the secrets, unless the plugin has redirected the descriptor away from the log."""
+        shown = output_without_secrets(data)
+        if shown == data:
+            return data
+        leads_to_log = _identity(os.fstat(self._descriptor)) in self._daemon_descriptors
+        return shown if leads_to_log else data
 
     def _write_some(self, data: memoryview) -> int:
         """Write directly, or hand over if the reader has stalled; return the bytes done."""
