@@ -324,7 +324,39 @@ def test_a_commands_own_option_is_refused_after_the_name(run, line):
     assert err.startswith("Nothing was sent: put -")
 
 
-@pytest.mark.parametrize("line", ["-- deploy -wait", "deploy -5", "deploy -force", "deploy wait"])
+@pytest.mark.parametrize("command", ["event", "query", "run"])
+@pytest.mark.parametrize(
+    ("word", "option"),
+    [
+        ("-ndoe=n1", "node"),
+        ("-nodse=n1", "node"),
+        ("-host=n1", "node"),
+        ("--Hosts=n1", "node"),
+        ("--memebr=n1", "node"),
+        ("-tga=role=web", "tag"),
+    ],
+)
+def test_a_misspelt_choice_of_members_is_no_payload(run, command, word, option):
+    code, out, err = run(command, "restart", word)
+    assert (code, out) == (1, "")
+    assert err.startswith(f"Nothing was sent: put -{option} before the name.")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "-- deploy -wait",
+        "-- deploy -host=n1",
+        "deploy -5",
+        "deploy -force",
+        "deploy wait",
+        "deploy -host",
+        "deploy host=n1",
+        "deploy --mode=fast",
+        "deploy --done=1",
+        "deploy --hostname=a",
+    ],
+)
 def test_any_other_payload_is_sent(run, line):
     with recorded("go-event") as agent:
         assert run("event", "-rpc-addr", agent.address, *line.split())[0] == 0
