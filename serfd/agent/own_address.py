@@ -69,19 +69,21 @@ def bind_address(config: Config) -> OwnAddress:
 
 
 def advertised_address(
-    config: Config, bound: OwnAddress, *, only_check: bool = False
+    config: Config, bound: OwnAddress, *, only_check: bool = False, as_serf: bool = False
 ) -> OwnAddress:
     """Return the address that other members are given. Raises ConfigError.
 
     `only_check`: settings that leave the choice to serfd are valid even on a machine that has no
     private address, such as one that builds an image. Then this warns, and returns loopback.
+    `as_serf`: an `advertise` without a port gets Serf's default instead of the bound port.
     """
     # The address is that of `advertise`, or else that of `bind`, or if both are wildcards the
     # host's private one. The port 0 stands for none so far, and becomes the bound port below.
     own = _configured("advertise", config.advertise, 0)
     if unmap_host(own.host) not in _WILDCARDS:
-        if own.suits is None and not split_service(config.advertise, key="advertise")[1]:
-            own.port = GOSSIP_PORT  # as in Serf
+        _, written_port = split_service(config.advertise, key="advertise")
+        if as_serf and own.suits is None and not written_port:
+            own.port = GOSSIP_PORT
             if bound.port != own.port:
                 _log.warning(
                     "advertise has no port, so it is %s, but this node listens on port %d",

@@ -23,9 +23,10 @@ __all__ = ["hand_turned", "own_network"]
 def start(own_network, hand_turned):
     nodes = []
 
-    def start(**settings):
+    def start(*, as_serf=False, **settings):
         config = load([], flags={"node_name": f"n{len(nodes)}", **settings})
-        nodes.append(node := LocalNode(Agent, config, hand_turned, Metrics(), stop=pytest.fail))
+        node = LocalNode(Agent, config, hand_turned, Metrics(), stop=pytest.fail, as_serf=as_serf)
+        nodes.append(node)
         node.start()
         return node
 
@@ -62,6 +63,18 @@ def wait(hand_turned):
 def test_the_chosen_addresses(start, settings, bound, advertised):
     node = start(**settings)
     assert (str(node.bound), node.agent.member("n0").address) == (bound, advertised)
+
+
+@pytest.mark.parametrize(
+    ("advertise", "as_serf", "port", "warns"),
+    [(HOST, False, 8000, False), (f"{HOST}:7946", False, 7946, False), (HOST, True, 7946, True)],
+)
+def test_the_bound_port_is_announced_unless_serf_would_announce_its_own(
+    start, caplog, advertise, as_serf, port, warns
+):
+    node = start(bind=":8000", advertise=advertise, as_serf=as_serf)
+    assert node.agent.member("n0").address == f"{HOST}:{port}"
+    assert ("advertise has no port" in caplog.text) == warns
 
 
 @pytest.mark.parametrize(
