@@ -53,7 +53,7 @@ def test_a_member_starts_without_its_key_only_after_the_rounds(agents, tmp_path)
     assert agents.start("serfd", "n1", config=state).is_running
 
 
-def test_a_key_is_not_removed_while_a_member_is_failed(agents, tmp_path):
+def test_a_key_is_neither_used_nor_removed_while_a_member_is_failed(agents, tmp_path):
     first, second = (
         agents.start(
             "serfd", name, LOCAL, config={"encrypt_key": OLD_KEY, "state_dir": str(tmp_path / name)}
@@ -63,12 +63,25 @@ def test_a_key_is_not_removed_while_a_member_is_failed(agents, tmp_path):
     second.join(first)
     second.kill()
     all_see([first], n2="failed")
-    assert [keys(first, step, KEY).returncode for step in ("-install", "-use")] == [0, 0]
+    assert keys(first, "-install", KEY).returncode == 0
+    refused = keys(first, "-use", KEY)
+    assert (refused.returncode, "failed members: n2" in refused.stderr) == (1, True)
+    assert keys(first, "-force", "-use", KEY).returncode == 0
     refused = keys(first, "-remove", OLD_KEY)
     assert (refused.returncode, "failed members: n2" in refused.stderr) == (1, True)
     assert OLD_KEY in keys(first, "-list").stdout
+
+    assert "serfctl keys -force -use OLD" in refused.stderr
+    assert keys(first, "-force", "-use", OLD_KEY).returncode == 0
+    second.restart()
+    second.join(first)
+    all_see([first], n2="alive")
+
+    second.kill()
+    all_see([first], n2="failed")
     with first.client() as client:
         client.force_leave("n2")
+    assert keys(first, "-use", KEY).returncode == 0
     assert keys(first, "-remove", OLD_KEY).returncode == 0
     assert json.loads(keys(first, "-list", "-format=json").stdout)["keys"] == {KEY: 1}
 

@@ -27,7 +27,7 @@ from tests.fake_agent import HELLO, RecordedAgent, reply
         ),
         (
             "go-keys-use-unknown",
-            ["-use", UNKNOWN_KEY],
+            ["-force", "-use", UNKNOWN_KEY],
             {
                 "nodes": 2, "responses": 2, "errors": 2, "keys": {},
                 "messages": dict.fromkeys(("k1", "k2"), "Requested key is not in the keyring"),
@@ -41,6 +41,20 @@ def test_the_members_answers_about_keys_are_printed_as_json(run, name, argv, fou
         code, out, err = run("keys", *argv, "-format=json", "-rpc-addr", agent.address)
     assert (code, err) == (int(bool(message)), message)
     assert json.loads(out) == found
+
+
+def test_a_member_that_is_missing_since_a_restart_keeps_the_key_from_changing(run):
+    body = {"Members": [], "Missing": [{"Name": "db1"}]}
+    with RecordedAgent(HELLO + reply(2, "", body)) as agent:
+        code, out, err = run("keys", "-use", OLD_KEY, "-rpc-addr", agent.address)
+    assert (code, out) == (1, "")
+    assert "failed members: db1." in err
+    assert b"use-key" not in agent.received
+
+
+def test_no_removal_can_be_forced(run):
+    code, _, err = run("keys", "-force", "-remove", OLD_KEY)
+    assert (code, err.splitlines()[0]) == (1, "-force needs -use.")
 
 
 def test_a_truncated_list_of_keys_is_reported(run):
