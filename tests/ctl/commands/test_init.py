@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from serfd.agent.outages import members_file
 from serfd.base import package_files
 from serfd.config.load import load
 from serfd.daemon import packaged_unit, unit_variables
+from tests.ctl.runs import KEY, OLD_KEY
 from tests.own_network import HOST, INTERFACE, ip, own_network
 
 __all__ = ["own_network"]
@@ -97,6 +99,65 @@ def test_a_refusal_changes_nothing(run, tmp_path, monkeypatch, file, text, optio
     assert code == 1
     assert cause in err
     assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {file: text}
+
+
+@pytest.fixture
+def join(run, tmp_path):
+    """Return a function that runs `init` with a key and a seed."""
+
+    def join(key, *options, seed="10.9.0.2"):
+        (tmp_path / "key").write_text(key)
+        return run("init", f"-dir={tmp_path}", f"-key-file={tmp_path}/key", "-join", seed, *options)
+
+    return join
+
+
+def test_a_second_run_corrects_the_key_of_a_node_that_has_never_joined(join, tmp_path):
+    site = tmp_path / "site.toml"
+    assert join(OLD_KEY)[0] == 0
+    own_lines = "# Mine.\n[tags]\nrole = 'web'\n"
+    site.write_text(site.read_text() + own_lines)
+    site.chmod(0o640)
+    code, out, _ = join(KEY, f"-bind={HOST}:8000", seed="10.9.0.3")
+    assert (code, out.splitlines()[0]) == (0, f"Wrote {site}.")
+    config = load([tmp_path])
+    assert (config.encrypt_key, config.retry_join) == (KEY, ["10.9.0.3"])
+    assert (config.bind, config.rpc_anonymous) == (f"{HOST}:8000", "none")
+    assert site.read_text().endswith(own_lines)
+    assert site.stat().st_mode & 0o777 == 0o640
+
+
+@pytest.mark.parametrize("file", [members_file.FILE, f"{members_file.FILE}.outdated"])
+def test_an_old_key_file_does_not_lock_out_a_node_that_has_joined(join, tmp_path, file):
+    join(KEY)
+    (tmp_path / "state" / file).write_text("{}")
+    code, _, err = join(OLD_KEY)
+    assert (code, "edit encrypt_key in" in err) == (1, True)
+    assert load([tmp_path]).encrypt_key == KEY
+
+
+def test_the_first_host_keeps_its_key(run, join, tmp_path):
+    run("init", f"-dir={tmp_path}")
+    assert "site.toml already exists" in join(KEY)[2]
+    assert load([tmp_path]).encrypt_key != KEY
+
+
+@pytest.mark.parametrize(
+    ("key", "seed", "cause"),
+    [
+        (OLD_KEY, "10.9.0.2", "has this key"),
+        (KEY, "[::1", "-join"),
+        (KEY, "10.9.0.3", "has been edited"),
+    ],
+)
+def test_a_second_run_that_is_refused_changes_nothing(join, tmp_path, key, seed, cause):
+    site = tmp_path / "site.toml"
+    join(OLD_KEY)
+    edited = site.read_text().replace("retry_join = [", "retry_join = [\n")
+    site.write_text(edited)
+    code, _, err = join(key, seed=seed)
+    assert (code, cause in err) == (1, True)
+    assert site.read_text() == edited
 
 
 def test_files_that_are_in_the_plugins_folder_already_do_not_begin_to_run(run, tmp_path):
