@@ -45,9 +45,10 @@ Page: TypeAlias = Callable[[], HttpAnswer | Awaitable[HttpAnswer]]
 REQUEST_TIME_MAX: Final = 5
 """Seconds a client has for a whole request, counted from its connection or its first byte."""
 IDLE_TIME_MAX: Final = 65
-"""Seconds a connection stays open after an answer: Prometheus asks once a minute."""
+"""Seconds a connection stays open after an answer: Prometheus asks once a minute. A client has as
+long for each next piece of a long body."""
 CLOSE_TIME_MAX: Final = 10
-"""Seconds a client has to receive the last answer before its connection is aborted."""
+"""Seconds a client has to receive a short last answer before its connection is aborted."""
 HEAD_MAX: Final = 8192
 """Bytes of the request line and all headers."""
 UNSENT_MAX: Final = 256 << 10
@@ -320,7 +321,7 @@ class HttpConnection(Protocol):
     def close(self) -> None:
         """End the answer."""
         if self._phase is Phase.ANSWERING:
-            self._hang_up()
+            self._hang_up(CLOSE_TIME_MAX)
             self._end_work()
 
     def _write(self, data: bytes) -> None:
@@ -435,14 +436,13 @@ class HttpConnection(Protocol):
             self._set_alarm(None)
             self._gone = answer.stream(self)
         else:
-            self._sent()
+            self._sent(CLOSE_TIME_MAX)
 
     def _send_long(self, body: bytes) -> None:
         """Send a body in pieces as the client reads, since a transport copies all that it gets."""
         self._phase = Phase.SENDING
         self._body = body
         self._written = 0
-        self._set_alarm(IDLE_TIME_MAX if self._is_persistent else CLOSE_TIME_MAX)
         self._write_pieces()
         # The client is slow, so the rest must wait. Swap the body for the copy that clients share.
         if self._body:
@@ -450,22 +450,25 @@ class HttpConnection(Protocol):
             self._server.limit_unsent()
 
     def _write_pieces(self) -> None:
+        # The system asks for more only when a good part of its buffer is free, so even a client
+        # that reads steadily may seem to pause for longer than `CLOSE_TIME_MAX`.
+        self._set_alarm(IDLE_TIME_MAX)
         while self._written < len(self._body) and not self._is_full:
             self.transport.write(self._body[self._written : self._written + PIECE])
             self._written += PIECE
         if self._phase is Phase.SENDING and self._written >= len(self._body):
             self._drop_body()
-            self._sent()
+            self._sent(IDLE_TIME_MAX)
 
     def _drop_body(self) -> None:
         self._body = b""
         self._server.bodies.release(self)
 
-    def _sent(self) -> None:
+    def _sent(self, close_time_max: float) -> None:
         if self._is_persistent:
             self._answered()
         else:
-            self._hang_up()
+            self._hang_up(close_time_max)
 
     def _note_activity(self) -> None:
         connections = self._server.connections
@@ -489,10 +492,10 @@ class HttpConnection(Protocol):
             if self._buffer:
                 self.dataReceived(b"")
 
-    def _hang_up(self) -> None:
+    def _hang_up(self, close_time_max: float) -> None:
         self._phase = Phase.CLOSED
         self._buffer = b""
-        self._set_alarm(CLOSE_TIME_MAX)
+        self._set_alarm(close_time_max)
         self.transport.unregisterProducer()
         self.transport.loseConnection()
 

@@ -283,6 +283,29 @@ def test_what_follows_a_long_answer_waits_for_its_end(cluster):
     assert client.disconnecting
 
 
+CLOSING = b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n"
+
+
+@pytest.mark.parametrize("request_text", [CLOSING, b"GET / HTTP/1.1\r\n\r\n"])
+def test_a_slow_download_goes_on_while_it_progresses(cluster, request_text):
+    server = HttpServer(cluster.plugin().agent, lambda _: HttpAnswer(200, "a/b", bytes(400_000)))
+    client = Buffering(server, request_text)
+    received = 0
+    while client.value():
+        cluster.run(IDLE_TIME_MAX - 1)
+        assert not client.disconnected
+        received += next(client.read()).count(0)
+    assert received == 400_000
+
+
+@pytest.mark.parametrize("size", [50_000, 400_000])
+def test_a_download_that_stalls_is_given_up(cluster, size):
+    server = HttpServer(cluster.plugin().agent, lambda _: HttpAnswer(200, "a/b", bytes(size)))
+    client = Buffering(server, CLOSING)
+    cluster.run(IDLE_TIME_MAX + 1)
+    assert client.disconnected
+
+
 @pytest.mark.slow
 def test_a_long_answer_that_is_not_read_is_given_up_and_makes_room(cluster):
     sizes = iter([UNSENT_IN_ALL_MAX - 1000, UNSENT_IN_ALL_MAX // 2])
