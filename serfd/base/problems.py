@@ -92,6 +92,8 @@ class Reloaded(Struct, frozen=True):
     refused: dict[str, str] = {}
     """Why each file of `drop_in_dir` that does not run as it is was refused, by its name."""
     plugins: list[PluginChange] = []
+    failed_stops: dict[str, str] = {}
+    """The error of each replaced or removed plugin that has failed to stop."""
 
 
 Report: TypeAlias = Callable[[NodeProblem], Callable[[], None]]

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Literal
 
 from serfd.base.problems import PluginChange, printable
+from serfd.plugin_host.delivery.runner import PluginRunner
 from serfd.plugin_host.loading.building import LoadedPlugin
 
 
@@ -20,6 +21,17 @@ def changes_between(
     for name in before:
         if name not in names:
             yield PluginChange(name, "removed")
+
+
+async def stop_and_note_failure(
+    runner: PluginRunner, limit: float, failures: dict[str, str]
+) -> None:
+    """Stop a plugin within `limit` seconds; if it fails meanwhile, note why under its name."""
+    before = runner.stats()
+    await runner.stop(limit)
+    after = runner.stats()
+    if (after.errors, after.timeouts) != (before.errors, before.timeouts):
+        failures[after.name] = after.last_error
 
 
 def _change(

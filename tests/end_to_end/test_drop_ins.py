@@ -79,7 +79,11 @@ def test_serfctl_waits_for_a_slow_stop_or_names_it(
     (folder / "slow.py").write_text(f"{hangs}# the second version")
     assert main(["reload", "-rpc-addr", agent.rpc_addr]) == 0
     said = capsys.readouterr()
-    assert (said.out, "waiting for plugin slow to stop" in said.err) == ("Reload complete\n", True)
+    assert "waiting for plugin slow to stop" in said.err
+    assert said.out.splitlines()[0] == "Reload applied, with errors"
+    assert "Plugin slow has failed to stop: stop did not finish in time" in said.out
+    agent.wait_for_log("Reload applied, but these plugins have failed to stop: slow")
+    assert "Reload complete" not in agent.log()
     (folder / "slow.py").unlink()
     assert main(["reload", "-rpc-addr", agent.rpc_addr, "-rpc-timeout", "1s"]) == 1
     assert "the reload goes on, and waits for plugin slow to stop" in capsys.readouterr().err

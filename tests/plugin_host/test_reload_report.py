@@ -29,3 +29,19 @@ def test_each_plugin_is_named_with_its_change_hooks_and_warnings(host, plugins, 
         PluginChange("gone", "removed"),
     ]
     assert stats(host, "tuned").hooks == ("start", "reload")
+
+
+def test_a_failed_stop_is_reported_by_the_reload_that_has_called_it(host, plugins, clock):
+    fails = "@hookimpl\ndef stop(): raise OSError('the lock is still held')\n"
+    for name in ("mended", "gone"):
+        plugins.write_module(name, fails)
+    plugins.write_module("sound", "@hookimpl\ndef stop(): ...\n")
+    start(host, plugins, "mended", "gone", "sound")
+    plugins.write_module("mended", START)
+    host.reload(plugins.load("mended", held=host.kept()))
+    turns(clock)
+    why = "stop: OSError: the lock is still held"
+    assert host.failed_stops == {"mended": why, "gone": why}
+    host.reload(plugins.load(held=host.kept()))
+    turns(clock)
+    assert host.failed_stops == {}
