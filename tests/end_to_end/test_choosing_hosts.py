@@ -97,6 +97,23 @@ def test_a_mistaken_choice_sends_nothing_and_a_look_up_has_its_statuses(agents, 
     assert runs(tmp_path) == ["n1:v1", "n1:v2"]
 
 
+def test_a_lone_member_knows_after_a_restart_which_deploy_it_has_run_last(agents, tmp_path):
+    settings = config("web") | {"state_dir": str(tmp_path / "state")}
+    web = agents.start("serfd", "n1", config=settings)
+    for version in "v2", "v3":
+        assert serfctl(web, f"event -wait deploy {version}").returncode == 0
+    web.signal(signal.SIGINT)
+    web.exit_code()
+    web = agents.start("serfd", "n1", config=settings)
+    newest = serfctl(web, "outcome deploy")
+    assert newest.returncode == 0
+    assert newest.stdout.startswith("Event deploy (its payload was not stored)\n")
+    rollback = serfctl(web, "outcome -json deploy v2")
+    assert (rollback.returncode, json.loads(rollback.stdout)["superseded"]) == (3, ["n1"])
+    assert rollback.stderr == "Succeeded, but another event of its name has run since on n1\n"
+    assert serfctl(web, "outcome -since 1h deploy v2").returncode == 0
+
+
 @pytest.mark.long
 @pytest.mark.interop("serf")
 def test_the_last_release_obeys_a_choice_and_serf_is_named(agents, start_release, tmp_path):

@@ -73,7 +73,7 @@ MISTAKES = [
     ("members -failed", 1, "pass -name, -status or -tag"),
     ("monitor -log-level loud", 1, "Unknown log level"),
     ("outcome deploy -node=web2", 1, "put -node before"),
-    ("outcome -timeout 1s deplyo", 3, "knows no recent event with this name"),
+    ("outcome -timeout 1s deplyo", 3, "knows no event with this name"),
     ("owner -move bd -to web2", 1, "not configured for a resource 'bd'"),
     ("permissions -dir nowhere", 1, "No such file or directory"),
     ("plugin list", 1, "Did you mean serfctl plugins?"),

@@ -136,6 +136,12 @@ class EventReceiver:
         hidden_gap = self.order.hidden_gap
         return [slot for slot in self.seen if slot[0] <= hidden_gap]
 
+    def is_too_old(self, digest: bytes) -> bool:
+        """Whether an event is not held back here, and would be refused if it arrived now."""
+        if time_of(digest) >= self.clock.time - RING_SIZE:
+            return False
+        return digest not in self._in_order and digest not in self._coalescing_digests
+
     def skip_times(self, last: int) -> None:
         """Give no new user event a Lamport time up to `last`, and wait for no such event."""
         # Called with the times of stored events, so that new events come after those.

@@ -7,6 +7,7 @@ from serfd.agent.asking import NoAnswer
 from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
 from serfd.base.errors import CommandError
 from serfd.events import UserEvent
+from serfd.features.status.overview.event_search import KnownEvent
 from serfd.features.status.overview.event_survey import Attendance, ChosenOutcomes, EventSurvey
 from serfd.features.status.overview.outcome_tally import RUN_STATES
 from serfd.protocol.serf.choices import choice_in, why_invalid
@@ -56,7 +57,7 @@ class Audience:
         )
 
     async def outcomes(
-        self, members: Collection[str], event: UserEvent
+        self, members: Collection[str], event: UserEvent | KnownEvent
     ) -> dict[str, list[PluginOutcome] | NoAnswer]:
         """Return what these members say, and what the others say that count from now on."""
         answers = await self._survey.chosen_outcomes({*members, *self._undecided}, event)

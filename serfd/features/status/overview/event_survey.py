@@ -6,6 +6,7 @@ listing of the failed, running and waiting events. docs/spec/outcomes.md has the
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
+from math import inf
 from typing import Any, NamedTuple
 
 from msgspec import Struct, to_builtins
@@ -19,6 +20,8 @@ from serfd.base.errors import CommandError
 from serfd.base.text import cut
 from serfd.events import LIVING, Status, UserEvent
 from serfd.features.status.long_question import LongQuestion
+from serfd.features.status.overview.event_search import KnownEvent
+from serfd.features.status.overview.later_runs import later_runs
 from serfd.protocol.serf.choices import chosen_among
 from serfd.protocol.serf.user_events import event_digest
 
@@ -38,6 +41,8 @@ WHY_UNANSWERED = {
 _NOT_CHOSEN = PluginOutcome(
     "", OutcomeState.UNKNOWN, "it did not find itself chosen when the event arrived"
 )
+_TO_ARRIVE = "for the event to arrive or be coalesced"
+_NEVER_ARRIVES = "no record of the event, which is too old to arrive"
 _MORE = "more events; run serfctl deliveries PLUGIN there"
 
 
@@ -94,6 +99,9 @@ class EventSurvey:
             agent, "/chosen-outcome", _OutcomeAsk, ChosenOutcomes, self._own_chosen_outcomes
         )
         self._leaves = LongTopic(agent, "/left-since", _OutcomeAsk, list[str], self._own_leaves)
+        self._later_runs = LongTopic(
+            agent, "/later-runs", _OutcomeAsk, dict[str, bool], self._own_later_runs
+        )
         self._listings = LongTopic(
             agent, "/deliveries", _ListingAsk, _MemberListing, self._own_listing
         )
@@ -115,24 +123,53 @@ class EventSurvey:
         return Attendance(living, down - living, left)
 
     async def outcomes(
-        self, members: Collection[str], event: UserEvent
+        self, members: Collection[str], event: UserEvent | KnownEvent
     ) -> dict[str, list[PluginOutcome] | NoAnswer]:
         """Return what these members say about a user event."""
-        return await self._outcomes.survey(sorted(members), _question_about(event))
+        answers = await self._outcomes.survey(sorted(members), _question_about(event))
+        for member, answer in answers.items():
+            if not isinstance(answer, NoAnswer):
+                answers[member] = _without_vain_waits(answer, event)
+        return answers
 
     async def chosen_outcomes(
-        self, members: Collection[str], event: UserEvent
+        self, members: Collection[str], event: UserEvent | KnownEvent
     ) -> dict[str, ChosenOutcomes | NoAnswer]:
         """Return what these members say about a user event for chosen members."""
-        return await self._chosen_outcomes.survey(sorted(members), _question_about(event))
+        answers = await self._chosen_outcomes.survey(sorted(members), _question_about(event))
+        for answer in answers.values():
+            if not isinstance(answer, NoAnswer):
+                answer.outcomes = _without_vain_waits(answer.outcomes, event)
+        return answers
 
-    async def left_since(self, event: UserEvent) -> set[str]:
+    async def left_since(self, event: UserEvent | KnownEvent) -> set[str]:
         """Return the members that an event was for, and that any member has seen leave since."""
         # This node's own list may lack them, as after a restart.
         answers = await self._leaves.survey(
             sorted(self.attendance().living), _question_about(event)
         )
         return {name for names in answers.values() if isinstance(names, list) for name in names}
+
+    async def superseded_on(
+        self, runs: Collection[tuple[str, str]], event: KnownEvent, newer: Sequence[KnownEvent]
+    ) -> list[str]:
+        """Return the members on which another event of its name has run since an event.
+
+        `runs` has the pairs of a member and a plugin that count. A member that cannot tell, such as
+        one with 0.17.0, is taken to have run those of the `newer` events that choose it.
+        """
+        members = sorted({member for member, _ in runs})
+        answers = await self._later_runs.survey(members, _question_about(event))
+        chosen: set[str] = set()
+        for envelope in {later.envelope for later in newer}:
+            chosen |= chosen_among(self._agent.members(), envelope)
+        superseded = set()
+        for member, plugin in runs:
+            answer = answers[member]
+            has_later_run = {} if isinstance(answer, NoAnswer) else answer
+            if has_later_run.get(plugin, member in chosen):
+                superseded.add(member)
+        return sorted(superseded)
 
     async def older_members(self) -> list[str]:
         """Return the living members that know no choices, as they run Serf."""
@@ -186,11 +223,20 @@ class EventSurvey:
         for event in intake.recent():
             if event_digest(event) == question.digest:
                 age = self._agent.reactor.seconds() - intake.delivered_at(event)
-                left = {name for name, seconds in self.attendance().left.items() if seconds < age}
-                if event.envelope:
-                    left &= chosen_among(self._agent.members(), event.envelope)
-                return sorted(left)
+                return self._left_within(age, event.envelope)
+        for past in self._agent.plugin_host.past_events():
+            if past.digest == question.digest:  # a result does not say when its event arrived
+                return self._left_within(inf, past.envelope)
         return []
+
+    def _left_within(self, age: float, envelope: str) -> list[str]:
+        left = {name for name, seconds in self.attendance().left.items() if seconds < age}
+        if envelope:
+            left &= chosen_among(self._agent.members(), envelope)
+        return sorted(left)
+
+    def _own_later_runs(self, asker: str, question: _OutcomeAsk) -> dict[str, bool]:
+        return later_runs(self._agent, question.digest)
 
     def _own_listing(self, asker: str, question: _ListingAsk) -> _MemberListing:
         try:
@@ -217,9 +263,27 @@ def state_without(answer: NoAnswer) -> OutcomeState:
     return OutcomeState.SILENT if answer is NoAnswer.SILENT else OutcomeState.OLDER
 
 
-def _question_about(event: UserEvent) -> _OutcomeAsk:
+def _question_about(event: UserEvent | KnownEvent) -> _OutcomeAsk:
     name = event.name if len(event.name) <= NAME_MAX else ""
-    return _OutcomeAsk(digest=event_digest(event), name=name)
+    digest = event.digest if isinstance(event, KnownEvent) else event_digest(event)
+    return _OutcomeAsk(digest=digest, name=name)
+
+
+def _without_vain_waits(
+    outcomes: list[PluginOutcome], event: UserEvent | KnownEvent
+) -> list[PluginOutcome]:
+    """Return a member's outcomes, of which none waits for an event that nobody passes on.
+
+    After a cold start, a member takes the Lamport time of a stored result for a future one.
+    """
+    if isinstance(event, UserEvent) or event.is_recent:
+        return outcomes
+    return [
+        replace(outcome, state=OutcomeState.MISSED, detail=_NEVER_ARRIVES)
+        if outcome.state is OutcomeState.WAITING and outcome.detail == _TO_ARRIVE
+        else outcome
+        for outcome in outcomes
+    ]
 
 
 def _with_mark_as(kind: type[int], row: dict[str, Any]) -> dict[str, Any]:

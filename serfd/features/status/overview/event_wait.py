@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
+from math import inf
 
 from twisted.internet.task import deferLater
 
@@ -11,8 +12,9 @@ from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
 from serfd.client.envelopes import PREFIX
 from serfd.events import Trust, UserEvent
 from serfd.features.status.overview.audience import Audience
+from serfd.features.status.overview.event_search import KnownEvent, events_named
 from serfd.features.status.overview.event_survey import EventSurvey
-from serfd.features.status.overview.outcome_tally import OutcomeRow, OutcomeTally
+from serfd.features.status.overview.outcome_tally import OutcomeRow, OutcomeTally, WaitResult
 from serfd.protocol.serf.choices import opened
 
 PAUSE_MIN = 0.25
@@ -40,6 +42,8 @@ class EventWait:
         self._survey = Audience(agent, survey, name) if is_chosen else survey
         self._found: dict[str, object] = {}
         """The fields of the result that say which event `find` has found."""
+        self._newer: list[KnownEvent] | None = None
+        """The later events of its name; None unless that event must be the last that has run."""
         self._left_since: set[str] = set()
         """The members that have left since that event, and may have taken a failure with them."""
         self._new_tally = partial(OutcomeTally, self._began, plugin=plugin, is_chosen=is_chosen)
@@ -55,25 +59,32 @@ class EventWait:
         await self._agent.user_event(self._name, payload, coalesce=coalesce, sent=ltimes.append)
         return opened(ltimes[0], self._name, payload, coalesce=coalesce)
 
-    async def find(self, payload: bytes | None, since: float) -> UserEvent | None:
-        """Return the newest recent event of the name, with this payload unless that is None.
+    async def find(self, payload: bytes | None, since: float) -> KnownEvent | None:
+        """Return the newest known event of the name, with this payload unless that is None.
 
-        Outcomes from more than `since` seconds ago are unknown.
+        Outcomes from more than `since` seconds ago are unknown. Without such a limit, the result
+        names the members on which a later run has superseded a success.
         """
         # Nobody can tell a member that has joined since from one that has restarted.
         self._tally = self._new_tally(known=None, since=since)
         name = opened(0, self._name, b"", coalesce=False).name
-        namesakes = [event for event in self._agent.event_intake.recent() if event.name == name]
+        namesakes = events_named(self._agent, name)
         for newer, event in enumerate(reversed(namesakes)):
-            if event.wire_name == self._name and payload in (None, event.payload):
-                self._found = {"LTime": event.ltime, "Payload": event.payload, "Newer": newer}
+            if event.matches(self._name, payload):
+                known_payload = event.payload if payload is None else payload
+                self._found = {"LTime": event.ltime, "Payload": known_payload, "Newer": newer}
+                if since == inf:
+                    self._newer = namesakes[len(namesakes) - newer :]
                 left = await self._everybody.left_since(event)
                 self._left_since = left - self._everybody.attendance().living
                 return event
         return None
 
     async def follow(
-        self, event: UserEvent | None, timeout: float, report: Callable[[dict[str, object]], None]
+        self,
+        event: UserEvent | KnownEvent | None,
+        timeout: float,
+        report: Callable[[dict[str, object]], None],
     ) -> None:
         """Report the progress after each round of questions, and the result after the last.
 
@@ -100,7 +111,21 @@ class EventWait:
             pause = 0.0 if tally.is_next_round_due else min(max(PAUSE_MIN, waited / 4), PAUSE_MAX)
             is_last_round = waited + pause >= timeout
             await deferLater(self._agent.reactor, max(0.0, min(pause, timeout - waited)))
+        if isinstance(event, KnownEvent):
+            self._found["Superseded"] = await self._superseded_on(event)
         report(self._result() | self._found)
+
+    async def _superseded_on(self, event: KnownEvent) -> list[str]:
+        """Return the members on which a success is not the last run of the event's name."""
+        result = self._tally.result(is_list_trusted=self._is_list_trusted)
+        if self._newer is None or result is not WaitResult.SUCCEEDED:
+            return []
+        runs = [
+            (member, outcome.plugin)
+            for member, outcome in self._tally.rows
+            if outcome.state in (OutcomeState.HANDLED, OutcomeState.ELSEWHERE)
+        ]
+        return await self._everybody.superseded_on(runs, event, self._newer)
 
     @property
     def _is_list_trusted(self) -> bool:

@@ -76,6 +76,10 @@ class Waiting:
         return self.records[-1]["Result"]
 
     @property
+    def superseded(self):
+        return self.records[-1]["Superseded"]
+
+    @property
     def states(self):
         """By member, the states of its rows."""
         states = {}

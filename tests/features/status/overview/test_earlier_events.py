@@ -1,0 +1,250 @@
+"""`serfctl outcome` for an event that has only a result left, or that is superseded."""
+
+import pytest
+
+from serfd.agent.host_link import NoHost
+from serfd.hooks import hookimpl
+from serfd.protocol.serf.recent_ring import RING_SIZE
+from tests.features.status.overview.jobs import ALL, hooks, start
+from tests.features.status.overview.waiting import Client
+from tests.plugin_host.dead_letters.operating import Operator
+
+__all__ = ["hooks", "start"]
+
+
+@pytest.fixture
+def lone(serf_cluster, request):
+    """The `Operator` of a cluster of one member."""
+    cluster = serf_cluster(1, hook_timeout="5m", **getattr(request, "param", {}))
+    operator = Operator(cluster)
+    cluster.load(operator.plugin)
+    with cluster.errors_allowed():
+        yield operator
+        operator.slow.clear()
+        cluster.close()
+
+
+@pytest.fixture
+def client(lone):
+    return Client(lone.cluster)
+
+
+def move_the_ring_on(client):
+    for _ in range(RING_SIZE + 1):
+        client.cluster.simulation.user_event("n1", "tick", b"", coalesce=False)
+    client.cluster.run(60)
+    assert {event.name for event in client._agent.event_intake.recent()} == {"tick"}
+
+
+# Only a result is left.
+
+
+def test_a_lone_member_finds_its_results_after_a_restart(lone, client):
+    lone.broken = {"v1"}
+    lone.send("v1", "v2")
+    lone.cluster.restart("n1")
+    assert client.look_up("deploy", "v1").result == "failed"
+    named = client.look_up("deploy", "v2")
+    assert (named.result, named.records[-1]["Payload"]) == ("succeeded", b"v2")
+    newest = client.look_up()
+    assert (newest.result, newest.records[-1]["Payload"]) == ("succeeded", None)
+    assert lone.begun == ["v1", "v2"]
+
+
+def test_a_result_is_found_only_by_its_own_name_payload_and_choice(lone, client):
+    client.wait("deploy", "v1", nodes=["n1"])
+    lone.cluster.restart("n1")
+    assert client.look_up("deploy", "v1", nodes=["n1"]).result == "succeeded"
+    others = [
+        client.look_up("deploy", "v1"),
+        client.look_up("deploy"),
+        client.look_up("deploy", "v2", nodes=["n1"]),
+        client.look_up("deplo", nodes=["n1"]),
+    ]
+    assert {wait.result for wait in others} == {"not-found"}
+
+
+@pytest.mark.slow
+def test_a_result_is_found_when_the_ring_has_moved_on(start):
+    client = start(["n1"])
+    client.wait()
+    client.cluster.load("script", on="n2", handlers=["user:other=true"])
+    move_the_ring_on(client)
+    found = client.look_up("deploy", "v1")
+    assert found.states == {"n1": "handled", "n2": "none", "n3": "none"}
+    assert found.result == "succeeded"
+
+
+@pytest.mark.slow
+def test_a_failure_does_not_leave_with_its_member_when_the_ring_has_moved_on(start, hooks):
+    client = start()
+    hooks.broken = {"n3"}
+    client.wait()
+    client.cluster.leave("n3")
+    move_the_ring_on(client)
+    found = client.look_up()
+    assert (found.result, found.states["n3"]) == ("unknown", "down")
+
+
+@pytest.mark.parametrize("lone", [{"snapshot_path": ""}], indirect=True)
+@pytest.mark.parametrize("restarts_again", [False, True])
+def test_the_newest_event_is_found_although_lamport_times_have_begun_anew(
+    lone, client, restarts_again
+):
+    lone.send("v1", "v2", "v3", "v4")
+    lone.cluster.restart("n1")
+    lone.send("v5")
+    if restarts_again:
+        lone.cluster.restart("n1")
+    old = client.look_up("deploy", "v4")
+    newest = client.look_up()
+    assert newest.records[-1]["LTime"] == 1 < old.records[-1]["LTime"]
+    assert (newest.result, newest.superseded) == ("succeeded", [])
+    assert (old.records[-1]["Newer"], old.superseded) == (1, ["n1"])
+
+
+@pytest.mark.parametrize("lone", [{"snapshot_path": ""}], indirect=True)
+@pytest.mark.parametrize("nodes", [None, ["n1"]])
+def test_nobody_waits_for_an_event_from_before_a_cold_start_to_arrive(lone, client, hooks, nodes):
+    client.wait(nodes=nodes)
+    lone.cluster.restart("n1")
+    lone.cluster.load(hooks.plugin, "added")
+    found = client.look_up(nodes=nodes)
+    assert (found.result, found.seconds < 1) == ("unknown", True)
+    assert client.look_up(nodes=nodes, plugin="job").result == "succeeded"
+
+
+def test_a_result_is_newer_than_the_ring_of_a_member_that_has_missed_it(start):
+    client = start(["n1"])
+    client.wait("deploy", "v2")
+    with client.cluster.simulation.cut({"n1"}, {"n2", "n3"}):
+        client.cluster.simulation.user_event("n1", "deploy", b"v3", coalesce=False)
+        client.pass_time(2)
+        client.cluster.fail("n1")
+    client.cluster.restart("n1")
+    assert [event.payload for event in client._agent.event_intake.recent()] == [b"v2"]
+    assert client.look_up().records[-1]["LTime"] == 2
+
+
+def test_a_member_without_plugins_has_no_results(start, monkeypatch):
+    client = start(["n1"])
+    monkeypatch.setattr(client._agent, "plugin_host", NoHost())
+    assert client.look_up().result == "not-found"
+
+
+# A later run.
+
+
+@pytest.mark.parametrize("table", [{}, {"once": True}, {"own_process": True}])
+def test_a_rollback_that_was_never_sent_is_superseded(start, table):
+    client = start(**table)
+    for version in "v2", "v3":
+        client.wait("deploy", version)
+    client.pass_time(5)
+    assert client.look_up("deploy", "v2").superseded == ALL
+    assert client.look_up("deploy", "v3").superseded == []
+    assert client.look_up("deploy", "v2", since=3600).superseded == []
+    client.wait("deploy", "v2")
+    assert client.look_up("deploy", "v2").superseded == []
+
+
+def test_only_a_run_on_the_same_members_supersedes(start):
+    client = start()
+    client.wait("deploy", "v2", nodes=["n2", "n3"])
+    client.wait("deploy", "v3", nodes=["n1"])
+    assert client.look_up("deploy", "v2", nodes=["n2", "n3"]).superseded == []
+    client.wait("deploy", "v4", nodes=["n3"])
+    assert client.look_up("deploy", "v2", nodes=["n2", "n3"]).superseded == ["n3"]
+
+
+def test_a_run_supersedes_although_the_asker_has_no_trace_of_it(start):
+    client = start()
+    client.wait("deploy", "v2")
+    client.wait("deploy", "v3", nodes=["n3"])
+    client.pass_time(2)
+    for member in "n2", "n3":
+        client.cluster.fail(member)
+    for member in ALL:
+        client.cluster.restart(member)
+    found = client.look_up("deploy", "v2")
+    assert (found.records[-1]["Newer"], found.superseded) == (0, ["n3"])
+
+
+@pytest.mark.parametrize("fate", ["broken", "slow"])
+def test_a_run_supersedes_even_if_it_has_failed_or_goes_on(lone, client, fate):
+    getattr(lone, fate).add("v3")
+    lone.send("v2", "v3")
+    assert client.look_up("deploy", "v2").superseded == ["n1"]
+
+
+@pytest.mark.parametrize("pause", [0.1, 5])
+def test_a_failure_supersedes_only_what_ran_before_it_and_a_skip_does_not_undo_that(
+    lone, client, pause
+):
+    lone.broken = {"v1", "v3"}
+    lone.send("v1", "v2", wait=pause)
+    assert client.look_up("deploy", "v2").superseded == []
+    lone.send("v3")
+    assert client.look_up("deploy", "v2").superseded == ["n1"]
+    lone.skip("v3")
+    assert client.look_up("deploy", "v2").superseded == ["n1"]
+
+
+def test_an_event_that_waits_or_was_skipped_supersedes_nothing(lone, client):
+    lone.send("v2")
+    lone.slow = {"backup"}
+    lone.send("backup", name="other")
+    lone.send("v3")
+    assert client.look_up("deploy", "v2").superseded == []
+    lone.skip("v3")
+    assert client.look_up("deploy", "v2").superseded == []
+
+
+@pytest.mark.parametrize("lone", [{"reconnect_timeout": "20s"}], indirect=True)
+def test_an_event_that_a_long_outage_has_kept_from_running_supersedes_nothing(lone, client):
+    lone.send("v2")
+    lone.slow = {"backup"}
+    lone.send("backup", name="other")
+    lone.send("v3")
+    lone.cluster.fail("n1")
+    lone.wait(60)
+    lone.cluster.restart("n1")
+    assert (lone.states()["v3"], lone.begun) == ("failed", ["v2", "backup"])
+    assert client.look_up("deploy", "v2").superseded == []
+
+
+def test_a_forced_retry_supersedes_the_newer_event(lone, client):
+    lone.broken = {"v2"}
+    lone.send("v2", "v3")
+    lone.broken.clear()
+    lone.retry("v2", force=True)
+    assert client.look_up("deploy", "v2").superseded == []
+    assert client.look_up("deploy", "v3").superseded == ["n1"]
+
+
+def test_runs_that_end_in_the_same_moment_keep_their_order(lone, client):
+    lone.slow = {"v1"}
+    lone.send("v1", "v2", "v3")
+    lone.slow.clear()
+    lone.wait()
+    assert client.look_up("deploy", "v2").superseded == ["n1"]
+    assert client.look_up("deploy", "v3").superseded == []
+
+
+def test_a_declined_event_supersedes_nothing(lone, client):
+    class Api:
+        @hookimpl
+        def user_event(self, event):
+            return None if event.payload == b"api" else NotImplemented
+
+    lone.cluster.load(Api)
+    lone.send("api", "web", "db")
+    assert client.look_up("deploy", "api", plugin="api").superseded == []
+    assert client.look_up("deploy", "api").superseded == ["n1"]
+
+
+def test_the_runs_of_a_plugin_that_is_gone_still_supersede(lone, client):
+    lone.send("v2", "v3")
+    lone.cluster.unload("job")
+    assert client.look_up("deploy", "v2").superseded == ["n1"]
+    assert client.look_up("deploy", "v3").superseded == []
