@@ -75,6 +75,33 @@ def test_an_older_member_does_not_repeat_an_event_that_another_has_skipped(
     assert later in (["rollback on n1"], ["rollback on n2"])
 
 
+def test_what_an_older_member_cannot_tell_of_the_past_does_not_pass_for_complete(
+    agents, start_release, tmp_path
+):
+    config = configuration(tmp_path)
+    old = start_release("n1", config=config)
+    new = agents.start("serfd", "n2", config=config)
+    new.join(old)
+    all_see_exactly([old, new], {"n1": "alive", "n2": "alive"})
+    assert serfctl(new, "event -wait broken").returncode == 1
+    for event in "deploy v1", "-node n2 deploy v2":
+        assert serfctl(new, f"event -wait {event}").returncode == 0
+
+    listing = json.loads(serfctl(new, "deliveries -json -all -since 1h").stdout)
+    listed = [(row["member"], row["state"]) for row in listing["deliveries"]]
+    assert listed == [("n1", "failed"), ("n2", "handled"), ("n2", "handled"), ("n2", "failed")]
+    assert "n1: finished events are missing, because that release" in " ".join(listing["notes"])
+    assert "ignores -since" in serfctl(old, "deliveries -since 1h").stdout
+
+    def superseded():
+        return json.loads(serfctl(new, "outcome -json deploy v1").stdout)["superseded"]
+
+    assert superseded() == ["n2"]
+    assert serfctl(new, "event -wait deploy v3").returncode == 0
+    assert superseded() == ["n1", "n2"]
+    assert re.findall("State: +(.*)", status_of(old)) == ["healthy"]
+
+
 def test_the_last_release_is_healthy_with_the_failures_that_today_has_stored(
     agents, start_release, tmp_path
 ):

@@ -41,6 +41,30 @@ def test_json_has_the_rows_and_the_notes(deliveries):
     assert json.loads(out) == {"deliveries": LISTED["Deliveries"], "notes": LISTED["Notes"]}
 
 
+def test_the_table_says_that_nothing_has_run_and_why_a_payload_is_missing(deliveries):
+    rows = [
+        DeliveryRow("job", "a1", "none", 5, 0, "", name="og"),
+        DeliveryRow("job", "b2", "handled", 4, 1, "", name="go", by="n1", note="not stored"),
+    ]
+    assert deliveries({"Deliveries": msgspec.to_builtins(rows), "Notes": []})[1].splitlines() == [
+        "PLUGIN  ID  STATE    AGE  ATTEMPTS  EVENT",
+        "job     a1  none     5s   0         user:og   no handler, so nothing has run",
+        "job     b2  handled  4s   1         user:go   on n1; not stored",
+    ]
+
+
+def test_a_note_says_so_if_the_agent_has_ignored_since(deliveries):
+    heeded = deliveries(LISTED | {"Since": 10**9}, "-since=1s", "-format=json")[1]
+    assert json.loads(heeded) == {"deliveries": LISTED["Deliveries"], "notes": LISTED["Notes"]}
+    assert deliveries(LISTED, "-since=1s")[1].endswith("release ignores -since\n")
+
+
+@pytest.mark.parametrize("words", ["-since 0s", "-since -1h", "-since 1h -retry a1 job"])
+def test_since_needs_a_period_and_a_list(run, words):
+    code, _, err = run("deliveries", *words.split())
+    assert (code, "-since" in err.splitlines()[0]) == (1, True)
+
+
 def test_a_skip_that_is_not_stored_comes_with_a_warning(deliveries):
     said = deliveries(CHANGED | {"Warnings": ["disk full"]}, "-skip", "a1", "job")
     assert said == (0, "Skipped: a1\n", "Warning: disk full\n")

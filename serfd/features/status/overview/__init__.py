@@ -4,7 +4,8 @@ Each member keeps a list of its own problems. `Overview` asks all members for th
 members and services that this node sees as down.
 
 `EventSurvey` likewise asks what has become of user events. For `serfctl event -wait`, `EventWait`
-repeats that question, and `OutcomeTally` judges the answers.
+repeats that question, and `OutcomeTally` judges the answers. `DeliverySurvey` collects the lists
+for `serfctl deliveries -all`.
 
 Words:
 

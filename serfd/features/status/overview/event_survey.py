@@ -1,23 +1,19 @@
 """`EventSurvey`: asks all members what their plugins have done with user events.
 
-`serfctl event -wait` asks for the outcomes of one event, and `serfctl deliveries -all` for a
-listing of the failed, running and waiting events. docs/spec/outcomes.md has the messages.
+This serves `serfctl event -wait` and `outcome`. docs/spec/outcomes.md has the messages.
 """
 
-from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from math import inf
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from msgspec import Struct, to_builtins
+from msgspec import Struct
 from msgspec.structs import replace
 
 from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer
 from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
 from serfd.agent.surveys import LongTopic
-from serfd.base.errors import CommandError
-from serfd.base.text import cut
 from serfd.events import LIVING, Status, UserEvent
 from serfd.features.status.long_question import LongQuestion
 from serfd.features.status.overview.event_search import KnownEvent
@@ -25,10 +21,6 @@ from serfd.features.status.overview.later_runs import later_runs
 from serfd.protocol.serf.choices import chosen_among
 from serfd.protocol.serf.user_events import event_digest
 
-LISTED_MAX = 64
-"""The most events of one member that `serfctl deliveries -all` lists."""
-ALL_LISTED_MAX = 10_000
-"""The most events of all members that it lists."""
 NAME_MAX = 128
 """The most characters of an event's name that a question carries; a longer one is left out."""
 WHY_UNANSWERED = {
@@ -43,22 +35,11 @@ _NOT_CHOSEN = PluginOutcome(
 )
 _TO_ARRIVE = "for the event to arrive or be coalesced"
 _NEVER_ARRIVES = "no record of the event, which is too old to arrive"
-_MORE = "more events; run serfctl deliveries PLUGIN there"
 
 
 class _OutcomeAsk(LongQuestion, frozen=True):
     digest: bytes = b""
     name: str = ""
-
-
-class _ListingAsk(LongQuestion, frozen=True):
-    plugin: str = ""
-
-
-class _MemberListing(Struct):
-    rows: list[dict[str, str | int | list[str] | None]]
-    """`in_background` travels as 1: a member would report a bool as a problem."""
-    note: str = ""
 
 
 class ChosenOutcomes(Struct):
@@ -102,9 +83,6 @@ class EventSurvey:
         self._later_runs = LongTopic(
             agent, "/later-runs", _OutcomeAsk, dict[str, bool], self._own_later_runs
         )
-        self._listings = LongTopic(
-            agent, "/deliveries", _ListingAsk, _MemberListing, self._own_listing
-        )
 
     def attendance(self) -> Attendance:
         """Return the members as this node sees them now."""
@@ -121,6 +99,10 @@ class EventSurvey:
             elif member.since:
                 left[member.name] = now - member.since
         return Attendance(living, down - living, left)
+
+    def shares_with(self, asker: str) -> bool:
+        """Return whether a member may get the output of this one's scripts."""
+        return self.shares_stderr or asker == self._agent.name
 
     async def outcomes(
         self, members: Collection[str], event: UserEvent | KnownEvent
@@ -178,35 +160,13 @@ class EventSurvey:
         )
         return sorted(name for name, answer in answers.items() if answer is NoAnswer.TOO_OLD)
 
-    async def unfinished(self, plugin: str) -> dict[str, object]:
-        """Return the reply to `serfctl deliveries -all`, for one plugin or with "" for all."""
-        living, down, _, _ = self.attendance()
-        answers = await self._listings.survey(sorted(living), _ListingAsk(plugin=plugin))
-        rows: list[dict[str, object]] = []
-        unanswered = dict.fromkeys(sorted(down), OutcomeState.DOWN)
-        members_by_note: dict[str, list[str]] = defaultdict(list)
-        for member, answer in sorted(answers.items()):
-            if isinstance(answer, NoAnswer):
-                unanswered[member] = state_without(answer)
-            elif len(rows) + len(answer.rows) > ALL_LISTED_MAX:
-                members_by_note[_MORE].append(member)
-            else:
-                rows += [{"member": member, **_with_mark_as(bool, row)} for row in answer.rows]
-                members_by_note[answer.note].append(member)
-        for member, state in unanswered.items():
-            members_by_note[WHY_UNANSWERED[state]].append(member)
-        members_by_note[self._agent.trust.reason].append(self._agent.name)
-        members_by_note.pop("", None)
-        notes = [f"{cut(', '.join(names), 200)}: {note}" for note, names in members_by_note.items()]
-        return {"Deliveries": rows, "Notes": notes, "Unanswered": to_builtins(unanswered)}
-
     # Answering.
 
     def _own_outcomes(self, asker: str, question: _OutcomeAsk) -> list[PluginOutcome]:
         outcomes = list(self._agent.plugin_host.outcomes(question.digest, question.name))
         for plugin in self.unloaded:
             outcomes.append(PluginOutcome(plugin, OutcomeState.UNKNOWN, "it could not be loaded"))
-        if self._shares_with(asker):
+        if self.shares_with(asker):
             return outcomes
         return [replace(outcome, full_error="") for outcome in outcomes]
 
@@ -238,25 +198,6 @@ class EventSurvey:
     def _own_later_runs(self, asker: str, question: _OutcomeAsk) -> dict[str, bool]:
         return later_runs(self._agent, question.digest)
 
-    def _own_listing(self, asker: str, question: _ListingAsk) -> _MemberListing:
-        try:
-            commands = self._agent.plugin_host.deliveries_commands(question.plugin)
-        except CommandError as error:
-            return _MemberListing([], str(error))
-        if question.plugin and not commands:
-            return _MemberListing([], "no such plugin")
-        rows = []
-        for command in commands:
-            rows += command.unfinished(with_output=self._shares_with(asker))
-        if len(rows) > LISTED_MAX:  # one plugin's backlog must not hide another's failure
-            rows.sort(key=lambda row: ("failed", "running", "waiting").index(row.state))
-        is_cut = len(rows) > LISTED_MAX or any(command.is_long for command in commands)
-        listed = [_with_mark_as(int, row) for row in to_builtins(rows[:LISTED_MAX])]
-        return _MemberListing(listed, _MORE if is_cut else "")
-
-    def _shares_with(self, asker: str) -> bool:
-        return self.shares_stderr or asker == self._agent.name
-
 
 def state_without(answer: NoAnswer) -> OutcomeState:
     """Return the state of a living member that has not answered."""
@@ -284,8 +225,3 @@ def _without_vain_waits(
         else outcome
         for outcome in outcomes
     ]
-
-
-def _with_mark_as(kind: type[int], row: dict[str, Any]) -> dict[str, Any]:
-    """Return a row whose `in_background`, if it has one, is of this type."""
-    return row | {"in_background": kind(1)} if "in_background" in row else row

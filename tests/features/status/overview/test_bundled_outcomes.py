@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from serfd.features.status.overview import event_survey
+from serfd.features.status.overview import delivery_survey
 from serfd.hooks import hookimpl
 from tests.end_to_end.processes import free_port
 from tests.features.status.overview.waiting import Client
@@ -176,7 +176,7 @@ def test_the_list_says_what_it_leaves_out(cluster, client, monkeypatch):
     listing = client.unfinished()
     assert len(listing["Deliveries"]) == 20
     assert listing["Notes"] == ["n2: more events; run serfctl deliveries PLUGIN there"]
-    monkeypatch.setattr(event_survey, "ALL_LISTED_MAX", 10)
+    monkeypatch.setattr(delivery_survey, "ALL_LISTED_MAX", 10)
     assert client.unfinished() == listing | {"Deliveries": []}
     with cluster.simulation.partition({"n2"}):
         assert client.unfinished()["Unanswered"] == {"n2": "silent"}

@@ -23,8 +23,8 @@ class Client:
         """Do what `serfctl outcome` does."""
         return self.begin(name, payload, since=since, **options).finish()
 
-    def unfinished(self, plugin=""):
-        return self.cluster._wait.coroutine(self._agent.event_survey.unfinished(plugin))
+    def unfinished(self, plugin="", since=0):
+        return self.cluster._wait.coroutine(self._agent.delivery_survey.read(plugin, since))
 
     def pass_time(self, seconds):
         """Let time pass, without waiting for hooks as the cluster's own steps do."""
