@@ -7,6 +7,9 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+NOT_ARRIVED = "for the event to arrive or be coalesced"
+"""The detail that sets this wait apart from others. Members compare it, so it must not change."""
+
 
 class OutcomeState(StrEnum):
     """The state of an event in one plugin, or on a whole member."""

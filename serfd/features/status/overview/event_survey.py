@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer
-from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
+from serfd.agent.event_outcomes import NOT_ARRIVED, OutcomeState, PluginOutcome
 from serfd.agent.surveys import LongTopic
 from serfd.events import LIVING, Status, UserEvent
 from serfd.features.status.long_question import LongQuestion
@@ -33,7 +33,6 @@ WHY_UNANSWERED = {
 _NOT_CHOSEN = PluginOutcome(
     "", OutcomeState.UNKNOWN, "it did not find itself chosen when the event arrived"
 )
-_TO_ARRIVE = "for the event to arrive or be coalesced"
 _NEVER_ARRIVES = "no record of the event, which is too old to arrive"
 
 
@@ -221,7 +220,7 @@ def _without_vain_waits(
         return outcomes
     return [
         replace(outcome, state=OutcomeState.MISSED, detail=_NEVER_ARRIVES)
-        if outcome.state is OutcomeState.WAITING and outcome.detail == _TO_ARRIVE
+        if outcome.state is OutcomeState.WAITING and outcome.detail == NOT_ARRIVED
         else outcome
         for outcome in outcomes
     ]
