@@ -11,7 +11,7 @@ pages, nothing can be changed, and there is no authentication.
 import json
 import platform
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from itertools import accumulate
@@ -354,7 +354,11 @@ class Figures(Collector):
 def _agent_state(agent: Agent, *, is_ready: bool) -> Iterator[Figure]:
     """Yield the figures that come from the agent's state: members, problems and stats."""
     yield "serfd_build_info", (agent.version, platform.python_version()), 1
-    counts = agent.status_counts()
+    counts = Counter(agent.status_counts())
+    for member in agent.missing_members():
+        # A restart takes the failed members out of the list. One that reboots had left, not failed.
+        if not member.unattended and agent.member(member.name) is None:
+            counts[Status.FAILED] += 1
     for status in (Status.ALIVE, Status.LEAVING, Status.LEFT, Status.FAILED):
         yield "serfd_members", (status.text,), counts[status]
     yield "serfd_members_version", (), agent.members_version

@@ -160,6 +160,37 @@ def test_members_are_counted_by_status(cluster, plugin):
     assert values(plugin, "serfd_members_version") != version
 
 
+def failed_after_restart(cluster):
+    cluster.stop("n1")
+    cluster.restart("n1")
+    cluster.run(30)
+    return values(cluster.plugin("metrics"), "serfd_members")["failed",]
+
+
+@pytest.mark.slow
+def test_a_dead_member_is_counted_across_a_restart_until_it_is_back(serf_cluster, tmp_path):
+    cluster = serf_cluster(3, state_dir=tmp_path)
+    cluster.load("metrics")
+    assert failed_after_restart(cluster) == 0
+    cluster.fail("n3")
+    assert failed_after_restart(cluster) == 1
+    cluster.restart("n3")
+    cluster.run(30)
+    assert values(cluster.plugin("metrics"), "serfd_members")["failed",] == 0
+
+
+@pytest.mark.slow
+def test_a_member_that_reboots_is_not_counted_as_failed_after_a_restart(serf_cluster, tmp_path):
+    cluster = serf_cluster(3, state_dir=tmp_path)
+    cluster.load("metrics", on=["n1", "n3"])
+    registry = cluster.plugin("metrics", on="n3")._agent.registry
+    registry.set_maintenance("", enable=True, until_restart=True)
+    cluster.run(2)
+    cluster.leave("n3")
+    assert failed_after_restart(cluster) == 0
+    assert [member.name for member in cluster.plugin("metrics")._agent.missing_members()] == ["n3"]
+
+
 @pytest.mark.parametrize(
     ("name", "served"),
     [
