@@ -88,15 +88,29 @@ class ReturnLimit:
         beginnings = [self._beginnings[key].at for key in keys if key in self._beginnings]
         return max(beginnings, default=self._node.reactor.seconds()) + self.timeout
 
-    def is_return_overdue(self, instance: str) -> bool:
-        """Whether an instance is withdrawn only until its checks pass, and that is overdue.
+    def has_no_time_to_start(self, instance: str) -> bool:
+        """Whether an instance is withdrawn only until its checks pass, and that excuses no failure.
 
-        While such an instance fails a check, it is announced as critical like any other.
+        Its return is overdue, or it was down before the reboot. While such an instance fails a
+        check, it is announced as critical like any other.
         """
-        covering = self._maintenance.withdrawals.covering(instance) if self._overdue else ()
+        covering = self._maintenance.withdrawals.covering(instance)
         return bool(covering) and all(
-            withdrawal.is_ending and _key(withdrawal) in self._overdue for withdrawal in covering
+            withdrawal.is_ending
+            and (_key(withdrawal) in self._overdue or instance in withdrawal.were_down)
+            for withdrawal in covering
         )
+
+    def awaited_in_vain(self) -> list[Withdrawal]:
+        """Return the overdue parts of a reboot's withdrawal whose instances do not exist."""
+        withdrawals = self._maintenance.withdrawals
+        return [
+            withdrawal
+            for withdrawal in (withdrawals if self._overdue else ())
+            if withdrawal.is_from_node
+            and _key(withdrawal) in self._overdue
+            and not withdrawals.instances_in(withdrawal.scope)
+        ]
 
     def report(self, announced: Iterable[Service]) -> None:
         """List a problem for each overdue withdrawal, given this node's announced instances.

@@ -81,6 +81,12 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
     identity: str = ""
     """With `until_gone`, the covered instance's `identity`, by which serfd notices a
     replacement."""
+    were_up: tuple[str, ...] = ()
+    """For a shutdown, the ids of the instances that are expected back. Each has time to start, even
+    if it appears late."""
+    were_down: tuple[str, ...] = ()
+    """For a shutdown, the ids of the instances that were down before it. They count as down for as
+    long as they are critical."""
 
     @property
     def scope(self) -> Scope:
@@ -111,6 +117,14 @@ def is_undrained(withdrawal: Withdrawal) -> bool:
 def is_until_restart(withdrawal: Withdrawal) -> bool:
     """Whether somebody, such as serfd-drain, has asked for this withdrawal until the restart."""
     return withdrawal.author == "shutdown" and not is_undrained(withdrawal)
+
+
+def awaiting(part: Withdrawal) -> Withdrawal:
+    """Return an instance's part of a shutdown as it is kept while the instance does not exist.
+
+    The instance may never come, so the node does not count as booting because of it.
+    """
+    return replace(part, step=UNDRAINED_SHUTDOWN.step)
 
 
 def requested(
@@ -263,7 +277,11 @@ class WithdrawalSet:
         ended = []
         of_instances = [withdrawal for withdrawal in self._all.values() if withdrawal.instance]
         for withdrawal in of_instances:
-            if self._has_lost_instance(withdrawal, awaited):
+            has_lost_instance = self._has_lost_instance(withdrawal, awaited)
+            if has_lost_instance and withdrawal.is_from_node:
+                # After a boot, a unit may remove the old container, and create a new one.
+                self.add(awaiting(withdrawal))
+            elif has_lost_instance:
                 self.remove(withdrawal)
                 ended.append(withdrawal)
             elif withdrawal.instance in self._existing_ids:

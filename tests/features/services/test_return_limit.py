@@ -54,7 +54,8 @@ def test_a_shutdown_that_does_not_happen_is_named(host):
 
 
 def test_a_single_instance_that_fails_becomes_critical_counting_from_the_shutdown(host):
-    host.registry.register("db", TTL)
+    host.registry.register("db", {"check": {"ttl": "10s"}})
+    host.registry.report("db")
     host.reboot(away=LIMIT / 2)
     host.registry.report("web")
     host.restart()

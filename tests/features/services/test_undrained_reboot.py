@@ -2,6 +2,7 @@
 
 import pytest
 
+from serfd.features.services.recent_health import SHUTDOWN_TIME_MAX
 from serfd.features.services.withdrawals import UNDRAINED_SHUTDOWN
 from serfd.hooks import ProvidedInstance, Withdrawal
 from tests.features.services.rebooting_host import LIMIT, TTL, Host
@@ -152,3 +153,129 @@ def test_an_instance_left_from_an_earlier_reboot_lets_no_heartbeat_count(host, s
     host.registry.report("heartbeat")
     host.cluster.run(2)
     assert host.healths()["web"] == "passing"
+
+
+def drained_reboot(host):
+    host.reboot(away=20)
+    host.cluster.run(5)
+
+
+both_reboots = pytest.mark.parametrize("boot", [reboot, drained_reboot])
+STARTING = ProvidedInstance({"name": "shop"}, "critical", "starting", keeps_maintenance=True)
+HEALTHY = ProvidedInstance({"name": "shop"}, "passing", keeps_maintenance=True)
+
+
+def provide(host, **instances):
+    """Provide these instances, and return the health of `shop` as the other member sees it."""
+    host.registry.provide("idle", instances)
+    host.cluster.run(2)
+    return host.healths().get("shop")
+
+
+def report(host, instance, status="passing"):
+    host.registry.report(instance, status)
+    host.cluster.run(2)
+
+
+@both_reboots
+@pytest.mark.parametrize(
+    ("down_for", "health"), [(SHUTDOWN_TIME_MAX - 5, "maint"), (SHUTDOWN_TIME_MAX + 5, "critical")]
+)
+def test_an_outage_goes_on_unless_the_shutdown_may_have_caused_it(host, boot, down_for, health):
+    host.registry.register("shop", TTL)
+    report(host, "shop")
+    report(host, "shop", "critical")
+    host.cluster.run(down_for)
+    boot(host)
+    report(host, "web")
+    assert (host.healths(), host.tags()) == ({"shop": health, "web": "passing"}, (None, None))
+    report(host, "shop")
+    assert (host.healths()["shop"], host.registry.withdrawals()) == ("passing", [])
+
+
+def test_an_instance_that_has_never_passed_stays_down_across_several_reboots(host):
+    host.registry.register("shop", TTL)
+    report(host, "shop", "critical")
+    for _ in range(2):
+        reboot(host)
+        assert host.healths()["shop"] == "critical"
+
+
+def test_a_second_reboot_leaves_an_instance_that_is_starting_its_time(host):
+    host.registry.register("shop", {"check": {"ttl": "10s"}})
+    report(host, "shop")
+    for _ in range(2):
+        reboot(host)
+        assert host.healths()["shop"] == "maint"
+
+
+def test_an_instance_that_was_stopped_during_the_maintenance_has_time_to_start(host):
+    host.registry.set_maintenance("", enable=True, until_restart=True)
+    report(host, "web", "critical")
+    host.cluster.run(2 * SHUTDOWN_TIME_MAX)
+    host.registry.set_maintenance("", enable=True, until_restart=True)
+    assert [(each.were_up, each.were_down) for each in host.registry.withdrawals()] == [
+        (("web",), ())
+    ]
+
+
+def test_a_container_that_the_shutdown_has_ended_has_time_to_start(host):
+    provide(host, shop=ProvidedInstance({"name": "shop"}))
+    provide(host)
+    provide(host, shop=ProvidedInstance({"name": "shop"}, "critical", "exited", has_ended=True))
+    reboot(host)
+    assert provide(host, shop=STARTING) == "maint"
+
+
+@both_reboots
+@pytest.mark.parametrize("is_removed_by_shutdown", [False, True])
+def test_an_instance_that_appears_late_has_time_to_start(host, boot, is_removed_by_shutdown):
+    provide(host, shop=HEALTHY)
+    if is_removed_by_shutdown:
+        provide(host)
+    boot(host)
+    report(host, "web")
+    provide(host)
+    assert (host.tags(), host.registry.is_booting) == ((None, None), False)
+    host.restart()
+    assert provide(host, shop=STARTING) == "maint"
+    assert provide(host, shop=HEALTHY) == "passing"
+    assert provide(host, shop=STARTING) == "critical"
+
+
+@both_reboots
+def test_an_instance_that_is_replaced_after_the_boot_keeps_its_time_to_start(host, boot):
+    provide(host, shop=HEALTHY)
+    host.registry.register_check("", {"id": "booted", "ttl": "10s"})
+    boot(host)
+    provide(host, shop=STARTING)
+    report(host, "web")
+    report(host, "booted")
+    provide(host)
+    assert not host.registry.is_booting
+    assert provide(host, shop=STARTING) == "maint"
+
+
+def test_the_time_of_a_late_instance_counts_from_the_shutdown(host):
+    provide(host, shop=HEALTHY)
+    reboot(host)
+    provide(host)
+    host.cluster.run(20)
+    assert provide(host, shop=STARTING) == "maint"
+    host.cluster.run(LIMIT - 40)
+    assert host.healths()["shop"] == "critical"
+
+
+def test_an_instance_that_does_not_come_back_is_forgotten_in_silence(host):
+    provide(host, shop=HEALTHY)
+    reboot(host)
+    provide(host)
+    assert (host.outages(after=LIMIT), host.registry.withdrawals()) == ({}, [])
+
+
+@pytest.mark.parametrize("before", [{}, {"shop": STARTING}], ids=["new", "down before"])
+def test_a_late_instance_that_was_not_up_before_the_reboot_is_down_at_once(host, before):
+    provide(host, **before)
+    reboot(host)
+    provide(host)
+    assert provide(host, shop=STARTING) == "critical"
