@@ -1,8 +1,10 @@
 """Finds the members that would run a job, but are down.
 
-serfctl does not know a job's `tags`, so each member that has the job names them in its answer.
+serfctl does not know a job's `tags`, so each member that has the job names those members in its
+answer. It adds the `tags`, because the sender may list members that died before this one joined.
 """
 
+import json
 from typing import Final
 
 from serfd.hooks import Agent, Status
@@ -12,15 +14,26 @@ from .run import RunRequest
 
 NAMES_SIZE_MAX: Final = 300
 """Bytes of an answer that may name such members; further ones are only counted."""
+TAGS_SIZE_MAX: Final = 200
+"""Bytes of an answer that the job's `tags` may take; longer ones are left out."""
 
 
 def absentees(agent: Agent, job: Job, request: RunRequest) -> dict[str, object]:
     """Return the keys of an answer that tell serfctl who has missed the run."""
     if job.drain or job.once:  # a deploy is for those that serve, and one holder is enough
         return {}
-    if request.choice and job.tags.items() <= request.choice.tags.items():
-        # The sender's own list then decides. It may have members that died before this one joined.
+    return _for_senders_list(job, request) | _in_own_list(agent, job, request)
+
+
+def _for_senders_list(job: Job, request: RunRequest) -> dict[str, object]:
+    chosen_tags = request.choice.tags if request.choice else {}
+    if job.tags.items() <= chosen_tags.items():
         return {"needs_all_chosen": True}
+    tags = dict(job.tags)
+    return {"job_tags": tags} if len(json.dumps(tags)) <= TAGS_SIZE_MAX else {}
+
+
+def _in_own_list(agent: Agent, job: Job, request: RunRequest) -> dict[str, object]:
     down = {member.name: member for member in agent.missing_members()}
     # A member that is chosen by name counts even if it has left, or if this node does not know it.
     unknown = []

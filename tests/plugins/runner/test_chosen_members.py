@@ -194,6 +194,16 @@ def test_if_the_jobs_tags_exclude_no_chosen_member_the_sender_is_told_so(cluster
     assert run(cluster, tags={"role": "db"})["n1"]["needs_all_chosen"]
 
 
+@pytest.mark.parametrize(
+    ("pattern", "is_told"), [("db|web", True), ("db|" + "x" * absentees.TAGS_SIZE_MAX, False)]
+)
+def test_otherwise_the_sender_is_told_the_jobs_tags_if_they_fit(cluster, pattern, is_told):
+    load(cluster, tags={"role": pattern})
+    answer = run(cluster, nodes=["n1"])["n1"]
+    assert answer.get("job_tags") == ({"role": pattern} if is_told else None)
+    assert "needs_all_chosen" not in answer
+
+
 def test_the_members_that_an_answer_has_no_room_for_are_counted(cluster, monkeypatch):
     monkeypatch.setattr(absentees, "NAMES_SIZE_MAX", len('"n2","n3",'))
     for name in "n2", "n3", "n4":
