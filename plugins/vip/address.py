@@ -27,6 +27,7 @@ from serfd.hooks import (
 from serfd.hooks._bundled import resource_subject
 
 from . import kernel
+from .gossip_link import GossipLink
 from .linger import PROGRAM_TIME_MAX, Linger
 from .neighbours import Link
 
@@ -120,6 +121,9 @@ class VirtualAddress:
         self._announcements: list[Callable[[], None]] = []
         self._has_carrier = True
         self._no_carrier_at = -math.inf
+        self._gossip_link = GossipLink()
+        self._unplugged_until = -math.inf
+        self._was_unplugged_as_holder = False
         self._candidates = Selection(tags=settings.tags)
         self._missing_since = math.inf
         self._missing_interface = ProblemSlot(agent.report_problem)
@@ -192,10 +196,30 @@ class VirtualAddress:
         elif not had_carrier:
             log.info("%s: %s has a carrier again", self._name, interface)
             self.announce()
+        self._check_plug()
         # A link that flaps must not move the address to and fro.
         is_steady = _now() >= self._no_carrier_at + self.settings.settle
         self._resource.set_fit(is_fit=self._has_carrier and is_steady)
         self._report_missing_interface()
+
+    def _check_plug(self) -> None:
+        """Keep this node from taking the address if it misses the holder only for lack of a link.
+
+        If gossip has a link, the holder is really gone, and `gained` may bring the other one up.
+        """
+        now = self._agent.reactor.seconds()
+        self._gossip_link.locate(self._agent.me.ip)
+        if not self._has_carrier and self._gossip_link.is_down():
+            if now > self._unplugged_until:
+                # n2 loses its power, and n1 the carrier of their direct cable. n1 leaves the
+                # address to n2, which still seems fit, and must be able to take it back.
+                self._was_unplugged_as_holder = self._resource.is_wanted
+            self._unplugged_until = math.inf
+        else:
+            # When the carrier is back, this node needs some time to meet the holder again.
+            self._unplugged_until = min(self._unplugged_until, now + self.settings.settle)
+        is_unplugged = now < self._unplugged_until and not self._was_unplugged_as_holder
+        self.owners._set_unplugged(is_unplugged=is_unplugged)
 
     def _report_missing_interface(self) -> None:
         agent = self._agent

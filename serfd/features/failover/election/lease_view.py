@@ -30,6 +30,8 @@ class NodePosition(NamedTuple):
     is_booting: bool = False
     is_cut_off: bool = False
     """Whether this node has lost several voters at once, and so leaves the key to them."""
+    is_unplugged: bool = False
+    """Whether this node has lost the others together with its own link, and can serve nobody."""
     population: int = 0
     """The number of candidates and witnesses if the quorum is meant to be a majority; otherwise 0.
     The lease reports a problem if they are too many for that."""
@@ -67,7 +69,7 @@ def lease_view(view: View, own: NodePosition, *, has_given_up: bool, lacks_unfit
         order=order,
         settled=settled,
         has_joined=own.has_joined,
-        may_begin=may_begin and not own.is_cut_off,
+        may_begin=may_begin and not (own.is_cut_off or own.is_unplugged),
         is_cut_off=own.is_cut_off,
         population=own.population,
         lacks_unfit_tag=lacks_unfit_tag,

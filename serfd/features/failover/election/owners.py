@@ -21,7 +21,7 @@ from msgspec import Struct
 from serfd.agent.arguments import checked, checks_arguments
 from serfd.agent.view.may_act import has_lost_several
 from serfd.agent.view.selection import Selection
-from serfd.events import STICKY, UNFIT, Member, Status
+from serfd.events import STICKY, UNFIT, Member, Status, Trust
 from serfd.features.failover.election.candidates import Candidates, key_text
 from serfd.features.failover.election.change_listeners import LEASES_MAX, ChangeListeners
 from serfd.features.failover.election.elected_keys import ElectedKeys
@@ -117,6 +117,7 @@ class Owners:
         self._tags = ResourceTags(agent, self._leases, self._elected, self._plan_review)
         self._is_stopped = self._has_acted_alone = False
         self._may_start_cut_off = False
+        self._is_unplugged = False
         self._view_changed: Callable[[], None] = lambda: None  # set by `group_lease`
         self._timer = Timer.in_plugin(agent, self._review)
         self._listeners = ChangeListeners(agent, self._elected, self._plan_review)
@@ -326,6 +327,12 @@ class Owners:
             self._may_start_cut_off = is_allowed
             self._plan_review()
 
+    def _set_unplugged(self, *, is_unplugged: bool) -> None:
+        """Set whether this node has a link neither to the resource's clients nor to the members."""
+        if is_unplugged is not self._is_unplugged:
+            self._is_unplugged = is_unplugged
+            self._plan_review()
+
     @property
     def is_released(self) -> bool:
         """Whether this node has given up all its keys through `release`."""
@@ -410,6 +417,7 @@ class Owners:
             acts_alone=self.acts_alone,
             is_booting=self._is_booting,
             is_cut_off=self._is_cut_off(),
+            is_unplugged=self._is_unplugged and self._agent.trust is Trust.ISOLATED,
             population=self._candidates.count if self._rules.is_majority else 0,
         )
         for key, lease in list(self._leases.items()):
@@ -446,7 +454,7 @@ class Owners:
         lacks_tag = state.votes_as_unfit or UNFIT + key in self._tags.missing
         # A holder that is cut off goes on. So it starts its followers, and holds after a reload.
         if lease.is_held or lease.is_heir:
-            own = own._replace(is_cut_off=False)
+            own = own._replace(is_cut_off=False, is_unplugged=False)
         view = lease_view(view, own, has_given_up=state.has_given_up, lacks_unfit_tag=lacks_tag)
         # A follower's view is discarded: `OwnedResource` gives its lease one that is derived from
         # the leader's, when `_update_leases` calls `_view_changed`.
