@@ -79,6 +79,9 @@ class Contact:
         self.standing = Standing.FOUNDING
         self.woke_at = -math.inf
         """When this process last went on after a pause in which it may have missed news."""
+        self.silent_since = math.inf
+        """From when on this node's gossip may have reached nobody, if it has been cut off. The
+        layer above resets it when it has dealt with that."""
         self._first_state_at = math.inf
         self._running_joins = 0
         self._check_pings = self.acks.open_pings("connectivity pings", CHECK_PINGS_MAX, self._acked)
@@ -109,6 +112,9 @@ class Contact:
     def doubt(self, peer: Peer) -> None:
         """A member is declared failed although nobody answers, or only over TCP."""
         self.standing = self.standing.failure_doubted()
+        # What was queued just before the last answer had yet to be gossiped.
+        last_heard_at = self.prober.answered_at - self.config.gossip_interval
+        self.silent_since = min(self.silent_since, last_heard_at)
         self.doubtful[peer.name] = (peer, CHECKS_UNTIL_CERTAIN)
 
     def check(self) -> float:

@@ -22,7 +22,7 @@ from serfd.protocol.serf.members import Members
 from serfd.protocol.serf.membership import Membership
 from serfd.protocol.serf.missing import MissingMembers
 from serfd.protocol.serf.query_receiver import QueryReceiver
-from serfd.protocol.serf.user_events import EventReceiver
+from serfd.protocol.serf.user_events import EventReceiver, EventSender
 from serfd.protocol.wire.push_pull_state import (
     STEP_EVENTS,
     STEP_MEMBERS,
@@ -45,6 +45,9 @@ class PushPullMerger:
     joins: Joins
     _: KW_ONLY
     missing: MissingMembers
+    sender: EventSender
+    former_peers: frozenset[str]
+    """The members that this node knew before its restart."""
     drop: Callable[[str, Address, WireError], None]
     """Counts and logs an invalid part of a state."""
     settled: Callable[[str], None]
@@ -92,6 +95,12 @@ class PushPullMerger:
         # n1 as leaving when it is back.
         self.membership.refute_leave(self.missing.own_leave_ltime)
         yield from self._merge_events(remote, self._end_of_past(remote, join=join), source)
+        if self.sender.table.anyone_else:  # A node may join itself.
+            # The peer's time may be forged, and this node's clock limits how far it jumps.
+            peer_time = min(remote.event_ltime, self.events.clock.time)
+            is_peer_alone = len(remote.status_ltimes) == 1 and not remote.missing
+            is_peer_new = is_peer_alone and self.former_peers.isdisjoint(remote.status_ltimes)
+            self.sender.state_merged(peer_time, is_peer_new=is_peer_new)
         return Listing(remote.status_ltimes, left)
 
     def _merge_clocks(

@@ -163,6 +163,7 @@ class SerfLayer:
             self.event_receiver,
             self._outbox,
             self.memberlist.table,
+            self.memberlist.contact,
             size_limit=config.user_event_size_limit,
         )
         self.query_receiver = QueryReceiver(
@@ -225,6 +226,8 @@ class SerfLayer:
             self.keyring_queries,
             self.joins,
             missing=self.missing,
+            sender=self.event_sender,
+            former_peers=frozenset() if self.snapshot is None else self.snapshot.former_peers,
             drop=self.memberlist.symptoms.drop,
             settled=self.member_settled,
         )

@@ -5,20 +5,23 @@ Gossip may bring events out of order or lose them. `EventOrder` holds back those
 paces the events of the node's owner.
 """
 
+import math
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
 from serfd.base.errors import CommandError, WireError
 from serfd.base.limits import Bucket
-from serfd.base.text import shown
+from serfd.base.text import shown, some_names
 from serfd.events import UserEvent
 from serfd.protocol.context import Context
 from serfd.protocol.effects import Address, Command, Emit
+from serfd.protocol.gossip.contact import Contact
 from serfd.protocol.gossip.member_table import MemberTable
 from serfd.protocol.gossip.memberlist import Memberlist
 from serfd.protocol.gossip.outbox import Outbox
+from serfd.protocol.gossip.standing import Standing
 from serfd.protocol.serf.choices import opened
 from serfd.protocol.serf.coalesce import UserCoalescer
 from serfd.protocol.serf.event_filter import EventFilter
@@ -34,6 +37,7 @@ from serfd.protocol.serf.handled import (
 from serfd.protocol.serf.lamport import LEAP_MAX, LamportClock
 from serfd.protocol.serf.members import Members
 from serfd.protocol.serf.recent_ring import RING_SIZE, RecentRing
+from serfd.protocol.serf.unheard_events import Sent, UnheardEvents
 from serfd.protocol.wire.gomsgpack import as_bytes
 from serfd.protocol.wire.serf_messages import UserEventMessage, encode
 
@@ -62,6 +66,8 @@ SEARCH_TIME = 2.0
 """Seconds in which a further state may bring an event of which a member has only the digest."""
 DROPPED_NAMES_MAX = 3
 """Names in the log's line about the events that coalescing has dropped."""
+LOST_NAMES_MAX = 10
+"""Names in the report of this node's events that may have reached nobody."""
 
 
 class EventReceiver:
@@ -399,6 +405,14 @@ def event_digest(event: UserEvent) -> bytes:
     return digest_of(event.ltime, b"%d:%b%b" % (len(name), name, event.payload))
 
 
+def loss_text(events: Collection[UserEvent], unnamed: int) -> str:
+    """Say that these events of this node, and `unnamed` others, may have reached nobody."""
+    names = some_names(sorted({shown(event.name) for event in events}), LOST_NAMES_MAX)
+    count = len(events) + unnamed
+    text = f"{count} user event(s) sent while this node was out of touch may have reached nobody"
+    return f"{text}: {names}" if names else text
+
+
 def _size_of(event: UserEvent) -> int:
     return len(as_bytes(event.wire_name)) + len(event.payload)
 
@@ -406,7 +420,8 @@ def _size_of(event: UserEvent) -> int:
 class _Waiting(NamedTuple):
     """A user event of this node that waits for room in the outbox."""
 
-    command: Command[None]
+    command: Command[None] | None
+    """None for a copy of an event that this node has emitted already."""
     name: str
     payload: bytes
     coalesce: bool
@@ -425,12 +440,14 @@ class EventSender:
     receiver: EventReceiver
     outbox: Outbox
     table: MemberTable
+    contact: Contact
     _: KW_ONLY
     size_limit: int
     """Bytes of an event, before and after encoding."""
 
     def __post_init__(self) -> None:
         self._waiting: deque[_Waiting] = deque()
+        self.unheard = UnheardEvents(self.context.sizes)
         self._last_digest = b""
         """That of the last event that this process has sent."""
         self.context.sizes.add("waiting events of this node", self._waiting, WAITING_MAX)
@@ -465,6 +482,26 @@ class EventSender:
             return f"event queue is full: {WAITING_MAX} events wait to be sent; try again later"
         return ""
 
+    def state_merged(self, peer_time: int, *, is_peer_new: bool) -> None:
+        """Send again, or report, the events that nobody has heard and the peer will not take.
+
+        `is_peer_new`: as far as this node can tell, it has never met another member.
+        """
+        overtaken = self.unheard.state_merged(
+            peer_time,
+            self.context.now,
+            is_peer_new=is_peer_new,
+            silent_since=self.contact.silent_since,
+            room=WAITING_MAX - len(self._waiting),
+        )
+        self.contact.silent_since = math.inf
+        if overtaken.lost or overtaken.lost_unnamed:
+            self.context.log.warning("%s", loss_text(overtaken.lost, overtaken.lost_unnamed))
+        for event in reversed(overtaken.to_resend):
+            copy = _Waiting(None, event.wire_name, event.payload, event.coalesce, None)
+            self._waiting.appendleft(copy)
+        self.send_waiting()
+
     def send_waiting(self) -> None:
         """Send waiting events while there is room for them in the outbox."""
         if not self._waiting:
@@ -481,14 +518,27 @@ class EventSender:
                 encoded = encode(UserEventMessage(ltime, name, payload, coalesce))
             if len(encoded) > fits:
                 error = f"encoded user event exceeds limit of {fits} bytes after encoding"
-                self.context.finish(command, CommandError(f"{error}: it fits no packet"))
+                if command is None:
+                    self.unheard.lost[opened(ltime, name, payload, coalesce=coalesce)] = None
+                else:
+                    self.context.finish(command, CommandError(f"{error}: it fits no packet"))
                 continue
             event = opened(ltime, name, payload, coalesce=coalesce)
             self._last_digest = event_digest(event)
+            if command is None:
+                self.receiver.handled.add(self._last_digest, at=self.context.now)
             self.receiver.heard(event)
+            self._note_sent(event)
             # A lone node does not keep events for members that join later.
             if self.table.anyone_else:
                 self.outbox.add_event(encoded)
                 queued += 1
-            self.context.notify(sent, ltime)
-            self.context.finish(command, None)
+            if command is not None:
+                self.context.notify(sent, ltime)
+                self.context.finish(command, None)
+
+    def _note_sent(self, event: UserEvent) -> None:
+        is_alone = not self.table.anyone_else
+        is_joining = self.contact.standing is Standing.JOINING
+        sent = Sent(event, self.context.now, was_alone=is_alone, was_joining=is_joining)
+        self.unheard.sent(sent, silent_since=self.contact.silent_since)

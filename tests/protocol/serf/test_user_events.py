@@ -341,7 +341,7 @@ def test_of_a_burst_that_is_too_long_events_are_refused(monkeypatch) -> None:
     context.effects = one.effects
     sender = EventSender(
         context, layer.event_receiver, layer.memberlist.outbox, layer.memberlist.table,
-        size_limit=512,
+        layer.memberlist.contact, size_limit=512,
     )  # fmt: skip
     for i in range(QUEUED_MAX + 13):
         sender.send(f"e{i}", b"", coalesce=False)
