@@ -54,6 +54,8 @@ class UnheardEvents:
         """Those that may have reached nobody, until an equal one is sent, or `forget_lost`."""
         self.lost_unnamed = 0
         """The number of further ones, which are no longer kept."""
+        self.is_resent: BoundedMap[UserEvent, bool] = sizes.mapping("overtaken events", RING_SIZE)
+        """For each of the latest overtaken events, whether it is sent again, rather than lost."""
 
     def sent(self, sent: Sent, *, silent_since: float) -> None:
         """Note an event. `silent_since` is infinite unless this node knows that it is cut off."""
@@ -92,6 +94,7 @@ class UnheardEvents:
         self._displaced = 0
         self.lost_unnamed += lost_unnamed + max(0, len(self.lost) + len(lost) - RING_SIZE)
         self.lost.update(dict.fromkeys(lost))
+        self.is_resent.update(dict.fromkeys(lost, False) | dict.fromkeys(to_resend, True))
         return Overtaken(to_resend, lost, lost_unnamed)
 
     def forget_lost(self) -> None:

@@ -21,6 +21,9 @@ PAUSE_MIN = 0.25
 PAUSE_MAX = 2.0
 """Seconds between two rounds of questions. The pause is a quarter of the time waited so far."""
 
+_LOST = "the event may have reached nobody, because this member was out of touch"
+_RESENT = "the event was sent again after the join, and the wait does not follow that copy"
+
 
 class EventWait:
     """Serves a client of `serfctl event -wait` or `outcome`: `send` or `find`, then `follow`."""
@@ -35,6 +38,7 @@ class EventWait:
         self._agent = agent
         self._name = name
         self._is_admin = is_admin
+        self._sent: UserEvent | None = None
         self._now: Callable[[], float] = agent.reactor.seconds
         self._began = self._now()
         is_chosen = name.startswith(PREFIX)
@@ -57,7 +61,8 @@ class EventWait:
         """Send the event, and return it with its Lamport time. Raises CommandError."""
         ltimes: list[int] = []
         await self._agent.user_event(self._name, payload, coalesce=coalesce, sent=ltimes.append)
-        return opened(ltimes[0], self._name, payload, coalesce=coalesce)
+        self._sent = opened(ltimes[0], self._name, payload, coalesce=coalesce)
+        return self._sent
 
     async def find(self, payload: bytes | None, since: float) -> KnownEvent | None:
         """Return the newest known event of the name, with this payload unless that is None.
@@ -104,7 +109,7 @@ class EventWait:
             attendance.living.update(answers.keys() - asked)
             tally.take_round(self._now(), attendance, answers)
             waited = self._now() - self._began
-            if tally.is_complete or is_last_round:
+            if tally.is_complete or is_last_round or self._why_overtaken:
                 break
             counts = Counter(row.outcome.state.value for row in tally.rows)
             report({"Type": "progress", "Counts": dict(counts)})
@@ -131,12 +136,24 @@ class EventWait:
     def _is_list_trusted(self) -> bool:
         return self._agent.trust in (Trust.TRUSTED, Trust.FETCHING)  # services do not matter here
 
+    @property
+    def _why_overtaken(self) -> str:
+        """Why the other members will never report the sent event; empty if they may."""
+        is_resent = self._agent.event_intake.unheard.is_resent
+        if self._sent is None or self._sent not in is_resent:
+            return ""
+        return _RESENT if is_resent[self._sent] else _LOST
+
     def _result(self) -> dict[str, object]:
         rows = list(self._tally.rows)
         if not self._is_list_trusted:
             doubt = PluginOutcome("", OutcomeState.UNKNOWN, self._agent.trust.reason)
             rows.append(OutcomeRow(self._agent.name, doubt))
         result = self._tally.result(is_list_trusted=self._is_list_trusted)
+        if why := self._why_overtaken:
+            rows.append(OutcomeRow(self._agent.name, PluginOutcome("", OutcomeState.UNKNOWN, why)))
+            if result is not WaitResult.FAILED:
+                result = WaitResult.UNKNOWN
         return {"Type": "result", "Result": result.value, "Members": list(map(self._fields, rows))}
 
     def _fields(self, row: OutcomeRow) -> dict[str, str]:

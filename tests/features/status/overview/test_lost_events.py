@@ -5,6 +5,7 @@ import pytest
 from serfd.hooks import hookimpl
 from serfd.protocol.serf.recent_ring import RING_SIZE
 from tests.features.status.overview.jobs import Hooks
+from tests.features.status.overview.waiting import Client
 
 pytestmark = pytest.mark.slow
 
@@ -83,3 +84,24 @@ def test_an_event_from_before_the_join_is_not_sent_again_if_once_has_it(cluster,
     cluster.run(60)
     assert len(ran) == len(set(ran)) == (1 if once else 2)
     assert bool(warnings(cluster)) == once
+
+
+@pytest.mark.parametrize("on", [["n1"], ["n1", "n2"]], ids=str)
+@pytest.mark.parametrize("is_joining", [False, True])
+def test_a_wait_for_such_an_event_does_not_succeed(cluster, on, is_joining):
+    hooks = Hooks()
+    hooks.slow = {"n1"}
+    cluster.load(hooks.plugin, "job", on=on)
+    _ = cluster._hosts["n2"], cluster._hosts["n3"]  # starts their daemons
+    client = Client(cluster)
+    with cluster.simulation.partition({"n1"}):
+        client.pass_time(30)
+        if is_joining:
+            cluster.restart("n1")
+        wait = client.begin(timeout=200)
+        overtake(cluster)
+    client.pass_time(90)
+    hooks.slow.clear()
+    assert wait.finish().result == "unknown"
+    assert ("sent again" if is_joining else "may have reached nobody") in wait.detail("n1")
+    assert wait.seconds < 150
