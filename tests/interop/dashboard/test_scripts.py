@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.end_to_end.processes import LOCAL, SERFCTL, Agents, run
-from tests.interop.dashboard.pages import Dashboard, log_in
+from tests.interop.dashboard.pages import Dashboard, submit
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 
@@ -44,9 +44,13 @@ def test_a_skipped_event_leaves_no_problem(dashboard: Dashboard, agents: Agents)
     address = f"-rpc-addr={web.rpc_addr}"
     assert run(SERFCTL, "event", address, "-wait", "deploy", "v2").returncode == 1
     page = dashboard.open("problems")
-    expect(page.get_by_role("region", name="Problems")).to_contain_text("script exit has a problem")
-    log_in(page, "read")  # the error could quote a payload
-    expect(page.get_by_role("region", name="Problems")).to_contain_text("the event 'deploy'")
+    problems = page.get_by_role("region", name="Problems")
+    expect(problems).to_contain_text("web1: script 'exit' failed for the event 'deploy'")
+    expect(problems).to_contain_text("run serfctl status on web1")
+    expect(problems).not_to_contain_text("exit status 3")  # the error could quote a payload
+    problems.get_by_role("button", name="Log in to see it").click()
+    submit(page, "Token", token="read")
+    expect(problems).to_contain_text("the event 'deploy': exit status 3")
     assert run(SERFCTL, "deliveries", address, "-skip=all", "rollout").returncode == 0
     expect(page.locator("h1")).to_have_text("No problems")
     assert "failed" not in run(SERFCTL, "status", address).stdout

@@ -111,3 +111,13 @@ def test_the_error_output_of_a_job_is_only_for_admins(cluster):
 
 def test_members_stay_open(cluster):
     assert "n2" in str(get(cluster, "/v1/members"))
+
+
+@pytest.mark.parametrize("name", ["login", "it's: a login"])
+def test_a_failed_script_names_its_event_but_not_its_error(cluster, name):
+    cluster.load("script", handlers=["user=cat >&2; exit 3"])
+    with cluster.errors_allowed():
+        cluster.user_event(name, "hunter2")
+        cluster.run(2)
+    (problem,) = get(cluster, "/v1/status")["problems"]
+    assert problem["cause"] == f"script '{problem['subject']}' failed for the event {name!r}"
