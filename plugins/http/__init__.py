@@ -43,6 +43,7 @@ from serfd.hooks import (
     differences,
     hookimpl,
 )
+from serfd.hooks._bundled import follow_events_for_others
 
 from . import assets, maintenance, registration, resources
 from .access import RIGHTS, Access, Caller, Right, Rules
@@ -51,10 +52,11 @@ from .cluster import Cluster
 from .consul import registration as consul_registration
 from .consul.reads import FAMILIES, Consul, ConsulSettings
 from .directory import Directory
-from .encoding import member_json, payload_json
-from .events import DIFFERENCES_MAX, SERVICE_CHANGED, EventLog, Streams
+from .encoding import choice_json, member_json, payload_json
+from .events import DIFFERENCES_MAX, SERVICE_CHANGED, USER_ELSEWHERE, EventLog, Streams
 from .job_requests import public_payload
 from .listings import Listings
+from .outcomes import Outcomes
 from .reads import Reads
 from .router import Router
 from .routes import all_routes
@@ -169,6 +171,7 @@ class Plugin:
         self._directory = Directory(agent, listings, epoch)
         self._log = EventLog(epoch, partial(agent.follow_services, self._services_changed))
         self._streams = Streams(agent)
+        follow_events_for_others(agent, partial(self._heard_event, USER_ELSEWHERE))
 
     @staticmethod
     @hookimpl
@@ -191,6 +194,7 @@ class Plugin:
             *maintenance.ROUTES,
             *resources.ROUTES,
             *Cluster(self._streams).routes(),
+            *Outcomes(self._log, self._streams).routes(),
         ]
         if settings.consul is not None:
             reads.routes += Consul(agent, self._directory, settings.consul.datacenter).routes()
@@ -243,19 +247,34 @@ class Plugin:
     @hookimpl
     def user_event(self, event: UserEvent) -> None:
         """Report user events to clients."""
-        self._heard("user", event.name, event.payload, ltime=event.ltime)
+        self._heard_event("user", event)
 
     @hookimpl
     def query_heard(self, query: Query) -> None:
         """Report queries to clients."""
-        self._heard("query", query.name, query.payload, source=query.source)
+        self._heard("query", query.name, query.payload, {"source": query.source})
 
-    def _heard(self, kind: str, name: str, payload: bytes, **more: object) -> None:
+    def _heard_event(self, kind: str, event: UserEvent) -> None:
+        more = {"ltime": event.ltime, **choice_json(event)}
+        self._heard(kind, event.name, event.payload, more, event)
+
+    def _heard(
+        self,
+        kind: str,
+        name: str,
+        payload: bytes,
+        more: Mapping[str, object],
+        event: UserEvent | None = None,
+    ) -> None:
         fields = {"name": name, **more}
         public = public_payload(name, payload)
         public_fields = None if public == payload else fields | payload_json(public)
         self._log.publish(
-            kind, fields | payload_json(payload), name=name, public_fields=public_fields
+            kind,
+            fields | payload_json(payload),
+            name=name,
+            public_fields=public_fields,
+            user_event=event,
         )
 
     def _services_changed(self, event: ServiceEvent) -> None:

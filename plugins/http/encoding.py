@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from serfd.hooks import HttpAnswer, Instance, Member, later_values, readable
-from serfd.hooks._bundled import timestamp
+from serfd.hooks import HttpAnswer, Instance, Member, UserEvent, later_values, readable
+from serfd.hooks._bundled import choice_in, timestamp
 
 from .access import Caller
 from .models import InstanceJson, MemberJson, Session
@@ -77,6 +77,17 @@ def payload_json(payload: bytes) -> dict[str, str]:
         return {"payload": payload.decode()}
     except UnicodeDecodeError:
         return {"payload_base64": b64encode(payload).decode()}
+
+
+def choice_json(event: UserEvent) -> dict[str, object]:
+    """Return the `nodes` and `tags` that an event has chosen; nothing if it is for all members."""
+    if not event.envelope:
+        return {}
+    try:
+        choice = choice_in(event.envelope)
+    except ValueError:  # it chooses nobody
+        return {"nodes": [], "tags": {}}
+    return {"nodes": choice.nodes, "tags": choice.tags}
 
 
 def number_in(version: str, epoch: str) -> int | None:

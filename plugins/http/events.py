@@ -9,9 +9,11 @@ import re
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import cache
+from heapq import merge
+from operator import attrgetter
 from typing import Any, NamedTuple
 
-from serfd.hooks import Agent, HttpAnswer, HttpRequest, HttpStream, Timer
+from serfd.hooks import Agent, HttpAnswer, HttpRequest, HttpStream, Timer, UserEvent
 from serfd.hooks._bundled import timestamp
 
 from .access import Caller, Right
@@ -39,8 +41,11 @@ STREAM_HEADERS = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 
 MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
 SERVICE_CHANGED = "service-changed"
-"""Only a client that names this type gets it."""
-_NAMED = (*MEMBER_EVENTS, SERVICE_CHANGED)
+USER_ELSEWHERE = "user-elsewhere"
+"""A user event that has chosen other members only."""
+_ON_REQUEST = (SERVICE_CHANGED, USER_ELSEWHERE)
+"""Only a client that names such a type gets it."""
+_NAMED = (*MEMBER_EVENTS, *_ON_REQUEST)
 _TYPE = re.compile(r"\*|member-\*|" + "|".join(_NAMED) + r"|(user|query)(:.+)?", re.DOTALL)
 
 
@@ -58,6 +63,8 @@ class Record(NamedTuple):
     """What clients without the right `admin` get, if `data` may have a secret."""
     anonymous_data: bytes | None = None
     """What clients get that may see no payloads, if `data` has one."""
+    user_event: UserEvent | None = None
+    """The event itself, so that its outcome can be asked for by the record's id."""
 
     @property
     def size(self) -> int:
@@ -86,7 +93,7 @@ class Types(NamedTuple):
         wanted = self.wanted
         kind = record.kind
         return (
-            ("*" in wanted and kind != SERVICE_CHANGED)
+            ("*" in wanted and kind not in _ON_REQUEST)
             or kind in wanted
             or (kind.startswith("member-") and "member-*" in wanted)
             or (bool(record.name) and f"{kind}:{record.name}" in wanted)
@@ -151,6 +158,15 @@ class Streams:
         `idle` returns the keepalive record; by default it has no id.
         """
         self.check_room()
+        return self.admit(form, begin, idle)
+
+    def admit(
+        self,
+        form: Format,
+        begin: Callable[[HttpStream], Callable[[], object]],
+        idle: Callable[[], bytes] | None = None,
+    ) -> HttpAnswer:
+        """Do as `answer` does, for a request that has passed `check_room` and has acted since."""
 
         def start(stream: HttpStream) -> Callable[[], object]:
             self._timer.set_within(KEEPALIVE_INTERVAL)
@@ -178,6 +194,24 @@ class Streams:
             self._timer.set(KEEPALIVE_INTERVAL)
 
 
+class _History:
+    """The latest records, within `HISTORY_MAX` and `HISTORY_SIZE_MAX`."""
+
+    def __init__(self) -> None:
+        self.records: deque[Record] = deque()
+        self.last_dropped = 0
+        """The number of the newest record that is no longer stored."""
+        self._size = 0
+
+    def add(self, record: Record) -> None:
+        self.records.append(record)
+        self._size += record.size
+        while len(self.records) > HISTORY_MAX or self._size > HISTORY_SIZE_MAX:
+            dropped = self.records.popleft()
+            self._size -= dropped.size
+            self.last_dropped = dropped.number
+
+
 class EventLog:
     """The recent events, and the clients that follow them."""
 
@@ -188,8 +222,9 @@ class EventLog:
         then nothing looks for them, which would cost memory for each instance in the cluster.
         """
         self._epoch = epoch
-        self._records: deque[Record] = deque()
-        self._size = 0
+        self._own = _History()
+        self._elsewhere = _History()
+        """Kept apart, so that a flood for other members displaces none of this member's events."""
         self._last = 0
         self._follow_services = cache(follow_services)
         """Only its first call has an effect."""
@@ -208,6 +243,7 @@ class EventLog:
         *,
         name: str = "",
         public_fields: dict[str, Any] | None = None,
+        user_event: UserEvent | None = None,
     ) -> None:
         """Keep an event, and send it to all clients that want it.
 
@@ -220,11 +256,9 @@ class EventLog:
         has_payload = len(bare) < len(fields)
         anonymous_data = json_of({"time": time, **bare, "withheld": True}) if has_payload else None
         data = json_of({"time": time, **fields})
-        record = Record(self._last, kind, name, data, public_data, anonymous_data)
-        self._records.append(record)
-        self._size += record.size
-        while len(self._records) > HISTORY_MAX or self._size > HISTORY_SIZE_MAX:
-            self._size -= self._records.popleft().size
+        record = Record(self._last, kind, name, data, public_data, anonymous_data, user_event)
+        history = self._elsewhere if kind == USER_ELSEWHERE else self._own
+        history.add(record)
         written: dict[tuple[Format, bytes], bytes] = {}
         for stream, (wanted, form, caller) in tuple(self._followers.items()):
             if wanted.include(record):
@@ -232,6 +266,12 @@ class EventLog:
                 if (form, data) not in written:
                     written[form, data] = form.record(kind, data, self.last_id)
                 stream.write(written[form, data])
+
+    def user_event(self, identity: str) -> UserEvent | None:
+        """Return the user event in the record with this id; None if no such record is stored."""
+        number = number_in(identity, self._epoch)
+        records = (*self._own.records, *self._elsewhere.records)
+        return next((record.user_event for record in records if record.number == number), None)
 
     def follow(
         self,
@@ -258,8 +298,9 @@ class EventLog:
         """
         if SERVICE_CHANGED in wanted.wanted:
             self._follow_services()
-        missed = self._missed(since) if since else None
-        past = self._records if missed is None else missed
+        histories = [self._own, self._elsewhere] if USER_ELSEWHERE in wanted.wanted else [self._own]
+        missed = self._missed(since, histories) if since else None
+        past = _records_in(histories) if missed is None else missed
         first = [
             form.record(record.kind, record.data_for(caller), f"{self._epoch}-{record.number}")
             for record in past
@@ -278,10 +319,14 @@ class EventLog:
         self._followers[stream] = wanted, form, caller
         return lambda: self._followers.pop(stream, None)
 
-    def _missed(self, since: str) -> Sequence[Record] | None:
+    def _missed(self, since: str, histories: Sequence[_History]) -> Sequence[Record] | None:
         """Return the records after this id; None if some are no longer stored."""
         number = number_in(since, self._epoch)
-        oldest = self._last - len(self._records)
+        oldest = max(history.last_dropped for history in histories)
         if number is None or not oldest <= number <= self._last:
             return None
-        return list(self._records)[number - oldest :]
+        return [record for record in _records_in(histories) if record.number > number]
+
+
+def _records_in(histories: Sequence[_History]) -> list[Record]:
+    return list(merge(*(history.records for history in histories), key=attrgetter("number")))

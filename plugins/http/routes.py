@@ -24,7 +24,7 @@ _STREAM = (SSE, NDJSON)
 
 _EVENTS = {
     "types": "the wanted events, separated by commas: member-*, member-failed, user, user:NAME, "
-    "query, query:NAME, service-changed …; by default all but service-changed",
+    "query, query:NAME, service-changed, user-elsewhere …; by default all but the last two",
     "since": "the id of the last event that the client has, if it sends no `Last-Event-ID`",
     "history": "the number of past events to start with",
     "snapshot": "1: start with a list of all members, after the past events",

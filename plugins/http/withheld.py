@@ -5,6 +5,7 @@ that the operator has named, and the error output of scripts, jobs and resources
 """
 
 import re
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -59,6 +60,14 @@ def plugin_for(caller: Caller, plugin: PluginStats) -> PluginStats:
 def history_text_for(caller: Caller, entry: HistoryEntry) -> str:
     """Return the text of an entry in the history as the client gets it."""
     return entry.text if caller.sees_payloads or entry.kind in _PUBLIC_HISTORY else WITHHELD
+
+
+def outcome_rows_for(caller: Caller, rows: Sequence[Mapping[str, str]]) -> list[Mapping[str, str]]:
+    """Return the rows of an event's outcome as the client gets them."""
+    if caller.sees_payloads:
+        return list(rows)
+    # Only a row about a whole member is sure to have serfd's own words.
+    return [{**row, "detail": ""} if row["plugin"] else row for row in rows]
 
 
 def plugin_answer_for(caller: Caller, path: str, answer: HttpAnswer | None) -> HttpAnswer | None:

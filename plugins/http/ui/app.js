@@ -18,6 +18,7 @@ import "./details.js";
 import "./map.js";
 import "./members.js";
 import "./node.js";
+import "./outcome.js";
 import "./owners.js";
 import "./problems.js";
 import "./send.js";
@@ -35,7 +36,7 @@ const ROUND_TRIPS_INTERVAL = 30_000;
 const CONTACTS = { connecting: "connecting …", live: "live", lost: "connecting …", locked: "log in with a token" };
 
 const store = new Store();
-const details = h("member-details");
+const dialogs = [h("member-details"), h("event-outcome")];
 const views = Object.fromEntries(Object.entries(VIEWS).map(([name, [, tag]]) => [name, h(tag)]));
 const links = Object.entries(VIEWS).map(([name, [title]]) => h("a", { href: `#${name}` }, title));
 const nodeName = h("strong", {}, "serfd");
@@ -50,9 +51,9 @@ document.body.append(
   notice(store),
   banner,
   main,
-  details,
+  ...dialogs,
 );
-for (const view of [details, ...Object.values(views)]) view.setUp(store);
+for (const view of [...dialogs, ...Object.values(views)]) view.setUp(store);
 
 store.addEventListener("change", () => {
   document.body.classList.toggle("outdated", !store.isCurrent);

@@ -11,6 +11,7 @@ export class LinkedDialog extends HTMLElement {
   /**
    * A subclass has `subject()` (a value that changes whenever the content must; null closes the dialog),
    * `content(subject)`, `buttons(subject)` and `behind()` (the place that remains after closing).
+   * It has no `buttons` if it offers no action.
    */
   setUp(store) {
     this.store = store;
@@ -39,11 +40,10 @@ export class LinkedDialog extends HTMLElement {
       go(this.behind());
       askForLogin();
     };
+    const actions = () => (this.store.isAdmin ? this.buttons(subject) : h("button", { onclick: logIn }, "Log in as admin to act"));
     this.dialog.replaceChildren(this.notice, h("div", { class: "inside" },
       this.content(subject),
-      h("div", { class: "buttons" },
-        this.store.isAdmin ? this.buttons(subject) : h("button", { onclick: logIn }, "Log in as admin to act"),
-        this.closer)));
+      h("div", { class: "buttons" }, this.buttons && actions(), this.closer)));
     if (!this.dialog.open) this.dialog.showModal();
     this.dialog.scrollTop = 0;
   }

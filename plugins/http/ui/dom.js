@@ -55,6 +55,38 @@ export function setChildren(parent, children) {
   });
 }
 
+/**
+ * Make a node equal to a fresh one, and return it. Only what differs is touched, so the user's focus and
+ * selection stay. Listeners are not copied. Without a node that can be kept, return the fresh one.
+ */
+export function patched(node, fresh) {
+  if (node?.nodeName !== fresh.nodeName) return fresh;
+  if (node.isEqualNode(fresh)) return node;
+  if (node.nodeType === Node.TEXT_NODE) {
+    node.data = fresh.data;
+    return node;
+  }
+  for (const name of node.getAttributeNames()) if (!fresh.hasAttribute(name)) node.removeAttribute(name);
+  for (const { name, value } of fresh.attributes) if (node.getAttribute(name) !== value) node.setAttribute(name, value);
+  const [children, wanted] = [[...node.childNodes], [...fresh.childNodes]];
+  wanted.forEach((each, place) => {
+    const child = patched(children[place], each);
+    if (!children[place]) node.append(child);
+    else if (child !== children[place]) children[place].replaceWith(child);
+  });
+  for (const child of children.slice(wanted.length)) child.remove();
+  return node;
+}
+
+/** Return a function that makes keys unique: it appends how often it has got each before. */
+export function numbering() {
+  const counts = new Map();
+  return (key) => {
+    counts.set(key, (counts.get(key) ?? 0) + 1);
+    return `${key} ${counts.get(key)}`;
+  };
+}
+
 /** Call `draw` at most once in each animation frame, however often the result is called. */
 export function inNextFrame(draw) {
   let isPlanned = false;

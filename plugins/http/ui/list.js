@@ -1,13 +1,13 @@
 // A list with a filter. Rows are added as it is scrolled, so that 5,000 are as quick as five.
 
-import { h, inNextFrame, setChildren } from "./dom.js";
+import { h, inNextFrame, numbering, patched, setChildren } from "./dom.js";
 import { href } from "./place.js";
 
 const PAGE = 60;
 
 export class FilteredList extends HTMLElement {
   #limit = PAGE;
-  #drawn = new Map(); // rows by their signature
+  #drawn = new Map(); // each row with its signature, by the place to which it leads
   #draw = inNextFrame(() => this.#drawNow());
 
   /**
@@ -70,11 +70,14 @@ export class FilteredList extends HTMLElement {
       this.shown.has(item.status) && wanted.every((word) => item.words.includes(word)));
     this.empty.textContent = found.length ? "" : this.reason();
     this.view.setAttribute("aria-rowcount", found.length + 1);
+    const unique = numbering();
     this.#drawn = new Map(found.slice(0, this.#limit).map((item) => {
-      const signature = JSON.stringify([this.look(item), this.place(item), this.signature(item)]);
-      return [signature, this.#drawn.get(signature) ?? this.#row(item)];
+      const key = unique(href(this.place(item)));
+      const signature = JSON.stringify([this.look(item), this.signature(item)]);
+      const before = this.#drawn.get(key);
+      return [key, before?.signature === signature ? before : { signature, row: patched(before?.row, this.#row(item)) }];
     }));
-    setChildren(this.rows, [...this.#drawn.values()]);
+    setChildren(this.rows, [...this.#drawn.values()].map(({ row }) => row));
     this.#extend();
   }
 

@@ -4,7 +4,7 @@ import { keepConnected, stream } from "./api.js";
 import { elapsed } from "./contact.js";
 
 // Tabs stay open during an upgrade, so the name must change whenever the messages between tabs do.
-const NAME = `serfd 2 ${new URL(".", location.href).pathname}`;
+const NAME = `serfd 3 ${new URL(".", location.href).pathname}`;
 const QUIET = 2000; // milliseconds without a byte after which a stream that lags behind counts as dead
 
 /** Pass every record to the store, first a snapshot of the members. Return a function to call if it lags behind. */
@@ -80,7 +80,7 @@ class Connection {
   #open() {
     this.close = keepConnected((signal) => {
       const since = this.#needsSnapshot ? "" : this.#store.lastEvent;
-      const query = new URLSearchParams({ snapshot: 1, history: 1024, since });
+      const query = new URLSearchParams({ types: "*,user-elsewhere", snapshot: 1, history: 2048, since });
       this.#heardAt = undefined;
       return stream("GET", `v1/events?${query}`, { signal, heard: () => (this.#heardAt = Date.now()) }, (record) => {
         if (record.kind === "snapshot") this.#needsSnapshot = false;

@@ -2,7 +2,7 @@
 
 import { send } from "./api.js";
 import { h } from "./dom.js";
-import { field, form } from "./forms.js";
+import { form, requiredField } from "./forms.js";
 
 const SUCCESS_SHOWN = 2000; // milliseconds
 
@@ -25,7 +25,7 @@ export function login(store) {
     if (!panel.hidden) return;
     panel.replaceChildren(form(
       "Token", "serfctl token new makes one. The browser stays logged in for 12 hours, or until serfd restarts.",
-      [field("token", { type: "password", autocomplete: "current-password", required: true })], "Log in", logIn));
+      [requiredField("token", { type: "password", autocomplete: "current-password" })], "Log in", logIn));
     panel.hidden = false;
     panel.querySelector("input").focus();
   }

@@ -1,4 +1,4 @@
-// What the page shows is in its URL: #VIEW/NAME?member=MEMBER&instance=ID. A URL never changes anything.
+// What the page shows is in its URL: #VIEW/NAME?member=MEMBER&instance=ID, or #events?event=ID. A URL never changes anything.
 
 import { h } from "./dom.js";
 
@@ -6,14 +6,15 @@ import { h } from "./dom.js";
 export function here() {
   const [, view, name, query] = /^#?([^/?]*)\/?([^?]*)\??(.*)$/s.exec(location.hash);
   const options = new URLSearchParams(query);
-  const place = { view, name: decoded(name), member: options.get("member") ?? "", instance: options.get("instance") ?? "" };
+  const [member, instance, event] = ["member", "instance", "event"].map((key) => options.get(key) ?? "");
+  const place = { view, name: decoded(name), member, instance, event };
   return view === "members" ? { ...place, name: "", member: place.name } : place;
 }
 
-/** Return the URL of a view. `name` narrows the view; `member` and `instance` open a dialog above it. */
-export function href({ view, name = "", member = "", instance = "" }) {
+/** Return the URL of a view. `name` narrows the view; `member`, `instance` and `event` open a dialog above it. */
+export function href({ view, name = "", member = "", instance = "", event = "" }) {
   if (view === "members") [name, member] = [member, ""];
-  const query = new URLSearchParams(Object.entries({ member, instance }).filter(([, value]) => value));
+  const query = new URLSearchParams(Object.entries({ member, instance, event }).filter(([, value]) => value));
   return `#${view}${name && `/${encodeURIComponent(name)}`}${query.size ? `?${query}` : ""}`;
 }
 

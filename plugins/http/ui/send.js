@@ -2,23 +2,19 @@
 
 import { get, send, stream } from "./api.js";
 import { h } from "./dom.js";
-import { field, form } from "./forms.js";
+import { eventForm } from "./event-form.js";
+import { field, form, requiredField } from "./forms.js";
 
 export class SendView extends HTMLElement {
   setUp(store) {
     this.append(
       h("div", { class: "cards" },
-        form("Event", "Sent to every node.",
-          [field("name", { required: true }), field("payload")],
-          "Send event", async ({ name, payload }) => {
-            await send("POST", "v1/events", { name, payload, coalesce: false });
-            return `Sent ${name}.`;
-          }),
+        eventForm(),
         form("Query", "Every node may answer once.",
-          [field("name", { required: true }), field("payload")],
+          [requiredField("name"), field("payload")],
           "Ask", ask),
         form("Tags of this node", "An empty value deletes the tag.",
-          [field("name", { required: true }), field("value")],
+          [requiredField("name"), field("value")],
           "Set tag", (values) => changeTag(store.nodeName, values)),
       ),
     );

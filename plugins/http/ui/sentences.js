@@ -4,14 +4,22 @@ const REPORTS = ["run-progress", "run-done"];
 const CHECK_QUERIES = ["_checks", "_health"]; // the page's own questions
 
 /** Return an event or a query as a sentence; an empty string if it is only serfd's own traffic. */
-export function sentenceOf(kind, { name, source, payload, withheld }) {
+export function sentenceOf(kind, { name, source, payload, withheld, nodes, tags }) {
   const message = name.startsWith("run") && messageIn(payload);
-  const from = source ? ` from ${source}` : "";
+  const route = source ? ` from ${source}` : forWhom({ nodes, tags });
   if (kind === "query" ? CHECK_QUERIES.includes(name) : REPORTS.includes(name) && (withheld || message?.id)) return "";
-  if (name === "run-stop" && typeof message?.stop === "string") return `stop of deploy ${message.stop} requested${from}`;
+  if (name === "run-stop" && typeof message?.stop === "string") return `stop of deploy ${message.stop} requested${route}`;
   const job = name === "run" && (messageIn(message?.request) ?? message)?.job;
-  if (typeof job === "string") return `job ${job} requested${from}`;
-  return `${kind === "query" ? "query" : "event"} ${name}${from}${payload ? `: ${payload}` : ""}`;
+  if (typeof job === "string") return `job ${job} requested${route}`;
+  return `${kind === "query" ? "query" : "event"} ${name}${route}${payload ? `: ${payload}` : ""}`;
+}
+
+/** Return an event's choice of members, such as " for web1, web2 with zone=a"; an empty string if it is for all. */
+export function forWhom({ nodes, tags }) {
+  if (!nodes && !tags) return "";
+  const names = (nodes ?? []).join(", ");
+  const patterns = Object.entries(tags ?? {}).map(([name, pattern]) => `${name}=${pattern}`).join(" and ");
+  return ` for ${[names, patterns].filter(Boolean).join(" with ") || "no member"}`;
 }
 
 /** Return the JSON in a payload, which may begin with a signature; undefined if there is none. */

@@ -84,7 +84,8 @@ export class Store extends EventTarget {
     }
     const isNext = Boolean(id && this.lastEvent) && !this.hasReached(id);
     if (isNext || kind === "snapshot") this.lastEvent = id;
-    if (kind === "user" || kind === "query") this.#remember(kind, id, data);
+    if (kind === "user" || kind === "user-elsewhere") this.#remember("user", id, data);
+    if (kind === "query") this.#remember(kind, id, data);
     if (kind === "member-update") this.#noteMaintenance(data);
     if (kind === "snapshot") {
       this.#streamed = new Map(data.members.map((member) => [member.name, member]));

@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { pollDeploys } from "./deploys.js";
-import { age, clock, h, inNextFrame } from "./dom.js";
+import { age, clock, h, inNextFrame, numbering, patched, setChildren } from "./dom.js";
 import { here, link } from "./place.js";
 import { poll } from "./poll.js";
 
@@ -19,6 +19,7 @@ export class EventTimeline extends HTMLElement {
   #member = ""; // whose entries are shown; empty: everybody's
   #error = "";
   #readHistory;
+  #drawn = new Map(); // the list's items by their line
   #draw = inNextFrame(() => this.#drawNow());
 
   setUp(store) {
@@ -67,7 +68,7 @@ export class EventTimeline extends HTMLElement {
     if (this.hidden) return;
     const entries = this.#entries ?? [];
     const wanted = this.search.value.toLowerCase().split(/\s+/).filter(Boolean);
-    const ofCluster = [...this.#store.events.map(({ time, kind, text }) => ({ time, style: kind, member: "", text })), ...this.#deploys];
+    const ofCluster = [...this.#store.events.map(lineOfEvent), ...this.#deploys];
     const lines = [
       ...entries.map(({ time, kind, member, text }) => ({ time, style: STYLES[kind] ?? worstIn(text), member, text })),
       ...(this.#member ? [] : ofCluster),
@@ -77,14 +78,22 @@ export class EventTimeline extends HTMLElement {
     const searched = entries.length < ENTRIES_MAX ? "" : ` among the latest ${ENTRIES_MAX}`;
     const nothing = this.#entries ? `No event matches${searched}.` : "Waiting for this node …";
     this.empty.textContent = this.#error || (lines.length ? "" : nothing);
-    this.list.replaceChildren(
-      ...lines.map(({ time, style, member, text }) =>
-        h("li", { class: style },
-          h("time", { datetime: time, title: clock(time) }, `${age(time)} ago`),
-          h("span", {}, member && [link({ view: "events", name: member }, member), ": "], text))),
-    );
+    const unique = numbering();
+    this.#drawn = new Map(lines.map((line) => {
+      const key = unique(line.id ?? `${line.time} ${line.member} ${line.text}`);
+      return [key, patched(this.#drawn.get(key), item(line))];
+    }));
+    setChildren(this.list, [...this.#drawn.values()]);
   }
 }
+
+const item = ({ time, style, member, text, event }) =>
+  h("li", { class: style },
+    h("time", { datetime: time, title: clock(time) }, `${age(time)} ago`),
+    h("span", {}, member && [link({ view: "events", name: member }, member), ": "], text),
+    event && link({ view: "events", event }, "Outcome"));
+
+const lineOfEvent = ({ id, time, kind, text }) => ({ id, time, style: kind, member: "", text, event: kind === "user" && id });
 
 const lineOfDeploy = (service, { time, version, author, result }) => ({
   time: new Date(time * 1000).toISOString(),

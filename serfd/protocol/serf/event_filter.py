@@ -1,6 +1,7 @@
 """`EventFilter`: decides whether a user event for chosen members is for this node (spec/serf 8)."""
 
 from collections import deque
+from collections.abc import Callable
 
 from serfd.base.text import shown
 from serfd.events import UserEvent
@@ -26,6 +27,8 @@ class EventFilter:
         self.decisions: dict[bytes, bool] = context.sizes.mapping("chosen events", RING_SIZE)
         """By digest, whether this node was chosen. A handler may change the tags afterwards."""
         self.turned_away: deque[UserEvent] = deque(maxlen=RING_SIZE)
+        self.notify_turned_away: Callable[[UserEvent], None] | None = None
+        """Gets each event that is for other members only, by a `Notify`."""
 
     def admits(self, event: UserEvent, digest: bytes) -> bool:
         """Return whether an event with an envelope is for this node."""
@@ -33,6 +36,7 @@ class EventFilter:
             self.decisions[digest] = self._is_chosen(event)
             if not self.decisions[digest]:
                 self.turned_away.append(event)
+                self._context.notify(self.notify_turned_away, event)
         return self.decisions[digest]
 
     def _is_chosen(self, event: UserEvent) -> bool:

@@ -14,8 +14,14 @@ from serfd.events import Trust, UserEvent
 from serfd.features.status.overview.audience import Audience
 from serfd.features.status.overview.event_search import KnownEvent, events_named
 from serfd.features.status.overview.event_survey import EventSurvey
-from serfd.features.status.overview.outcome_tally import OutcomeRow, OutcomeTally, WaitResult
+from serfd.features.status.overview.outcome_tally import (
+    RUN_STATES,
+    OutcomeRow,
+    OutcomeTally,
+    WaitResult,
+)
 from serfd.protocol.serf.choices import opened
+from serfd.protocol.serf.user_events import event_digest
 
 PAUSE_MIN = 0.25
 PAUSE_MAX = 2.0
@@ -26,7 +32,7 @@ _RESENT = "the event was sent again after the join, and the wait does not follow
 
 
 class EventWait:
-    """Serves a client of `serfctl event -wait` or `outcome`: `send` or `find`, then `follow`."""
+    """Serves one client that waits for an outcome: `send`, `find` or `recall`, then `follow`."""
 
     def __init__(
         self, agent: Agent, survey: EventSurvey, name: str, plugin: str, *, is_admin: bool
@@ -85,6 +91,21 @@ class EventWait:
                 return event
         return None
 
+    async def recall(self, ltime: int, payload: bytes, since: float) -> UserEvent | None:
+        """Do as `find` does for the one event with this Lamport time, whatever was sent after it.
+
+        Return None if a restart has left no trace of it, since it would be awaited in vain.
+        """
+        self._tally = self._new_tally(known=None, since=since)
+        event = opened(ltime, self._name, payload, coalesce=False)
+        own = self._agent.plugin_host.outcomes(event_digest(event), event.name)
+        has_run = any(outcome.state in RUN_STATES for outcome in own)
+        if ltime >= self._agent.event_intake.next_ltime and not has_run:
+            return None
+        left = await self._everybody.left_since(event)
+        self._left_since = left - self._everybody.attendance().living
+        return event
+
     async def follow(
         self,
         event: UserEvent | KnownEvent | None,
@@ -118,7 +139,7 @@ class EventWait:
             await deferLater(self._agent.reactor, max(0.0, min(pause, timeout - waited)))
         if isinstance(event, KnownEvent):
             self._found["Superseded"] = await self._superseded_on(event)
-        report(self._result() | self._found)
+        report(self.result_so_far() | self._found)
 
     async def _superseded_on(self, event: KnownEvent) -> list[str]:
         """Return the members on which a success is not the last run of the event's name."""
@@ -144,7 +165,8 @@ class EventWait:
             return ""
         return _RESENT if is_resent[self._sent] else _LOST
 
-    def _result(self) -> dict[str, object]:
+    def result_so_far(self) -> dict[str, object]:
+        """Return the record that would end the wait after the last round."""
         rows = list(self._tally.rows)
         if not self._is_list_trusted:
             doubt = PluginOutcome("", OutcomeState.UNKNOWN, self._agent.trust.reason)
