@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from math import inf
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -67,7 +66,7 @@ class Outcomes:
             hint = "serfctl outcome may still find it"
             raise Refused(404, "this node no longer lists that event", hint=hint)
         wait = event_wait(call.agent, event.wire_name, is_admin=_is_admin(call.caller))
-        await wait.recall(event.ltime, event.payload, inf)
+        await wait.recall(event)
         return self.streams.answer(*self._stream(call, wait, event))
 
     def _stream(

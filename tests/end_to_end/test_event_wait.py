@@ -103,10 +103,12 @@ def test_a_terminal_shows_the_progress_and_a_stopped_agent_is_no_success(pair, t
     first, _ = pair
     (tmp_path / "hold.v1").touch()
     screen, terminal = pty.openpty()
-    with begin_wait(first, "deploy", "v1", stderr=terminal) as client, open(screen) as lines:
+    command = "-timeout=8s", "deploy", "v1"
+    with begin_wait(first, *command, stderr=terminal) as client, open(screen) as lines:
         os.close(terminal)
         assert "So far: 1 without a handler, 1 running\n" in lines
         first.signal(signal.SIGKILL)
+        assert next(lines) == "The agent has gone. Waiting for it to return ...\n"
         assert next(lines) == "Not finished: the agent has stopped reporting\n"
     (tmp_path / "hold.v1").unlink()
     assert client.returncode == 2

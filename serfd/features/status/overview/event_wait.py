@@ -13,8 +13,9 @@ from serfd.client.envelopes import PREFIX
 from serfd.events import Trust, UserEvent
 from serfd.features.status.overview.audience import Audience
 from serfd.features.status.overview.event_search import KnownEvent, events_named
-from serfd.features.status.overview.event_survey import EventSurvey
+from serfd.features.status.overview.event_survey import Attendance, EventSurvey
 from serfd.features.status.overview.outcome_tally import (
+    RETURN_TIME,
     RUN_STATES,
     OutcomeRow,
     OutcomeTally,
@@ -32,7 +33,7 @@ _RESENT = "the event was sent again after the join, and the wait does not follow
 
 
 class EventWait:
-    """Serves one client that waits for an outcome: `send`, `find` or `recall`, then `follow`."""
+    """Serves one client: first `send`, `find`, `recall` or `resume`, and then `follow`."""
 
     def __init__(
         self, agent: Agent, survey: EventSurvey, name: str, plugin: str, *, is_admin: bool
@@ -56,12 +57,21 @@ class EventWait:
         """The later events of its name; None unless that event must be the last that has run."""
         self._left_since: set[str] = set()
         """The members that have left since that event, and may have taken a failure with them."""
+        self._resumed_from = inf
+        """After `resume`, the wall-clock time of the send."""
+        self._counted_at_send = 0
+        """After `resume`, how many members counted then. A node that leaves forgets the others."""
         self._new_tally = partial(OutcomeTally, self._began, plugin=plugin, is_chosen=is_chosen)
         attendance = survey.attendance()
         # Only a complete list can tell which members are new since the event was sent.
         known = {member.name for member in agent.members()}
         known.update(attendance.down, attendance.left)
         self._tally = self._new_tally(known=known if self._is_list_trusted else None)
+
+    @property
+    def living_count(self) -> int:
+        """The number of living members that count for the event."""
+        return len(self._survey.attendance().living)
 
     async def send(self, payload: bytes, *, coalesce: bool) -> UserEvent:
         """Send the event, and return it with its Lamport time. Raises CommandError."""
@@ -91,19 +101,29 @@ class EventWait:
                 return event
         return None
 
-    async def recall(self, ltime: int, payload: bytes, since: float) -> UserEvent | None:
-        """Do as `find` does for the one event with this Lamport time, whatever was sent after it.
+    async def recall(self, event: UserEvent) -> None:
+        """Do as `find` does for an event that the client has, whatever was sent after it."""
+        self._tally = self._new_tally(known=None, since=inf)
+        left = await self._everybody.left_since(event)
+        self._left_since = left - self._everybody.attendance().living
 
-        Return None if a restart has left no trace of it, since it would be awaited in vain.
+    def resume(self, ltime: int, payload: bytes, sent_at: float, counted: int) -> UserEvent | None:
+        """Take over the wait for an event that an earlier daemon has sent at this wall-clock time.
+
+        `counted` is what `living_count` was then.
+        Return None if the restart has left no trace of it, since it would be awaited in vain.
         """
-        self._tally = self._new_tally(known=None, since=since)
         event = opened(ltime, self._name, payload, coalesce=False)
         own = self._agent.plugin_host.outcomes(event_digest(event), event.name)
         has_run = any(outcome.state in RUN_STATES for outcome in own)
         if ltime >= self._agent.event_intake.next_ltime and not has_run:
             return None
-        left = await self._everybody.left_since(event)
-        self._left_since = left - self._everybody.attendance().living
+        since = self._agent.wall_clock() - sent_at
+        self._tally = self._new_tally(known=None, since=since)
+        self._resumed_from = sent_at
+        self._counted_at_send = counted
+        left = self._survey.attendance().left
+        self._left_since = {name for name, seconds in left.items() if seconds < since}
         return event
 
     async def follow(
@@ -122,15 +142,15 @@ class EventWait:
         tally = self._tally
         is_last_round = False
         while True:
-            attendance = self._survey.attendance()
-            attendance = attendance._replace(gone=attendance.gone | self._left_since)
+            attendance = self._attendance()
             asked = tally.to_ask(attendance)
             answers = await self._survey.outcomes(asked, event)
             # These have just turned out to be chosen.
             attendance.living.update(answers.keys() - asked)
             tally.take_round(self._now(), attendance, answers)
             waited = self._now() - self._began
-            if tally.is_complete or is_last_round or self._why_overtaken:
+            is_settled = tally.is_complete and not self._is_rejoining
+            if is_settled or is_last_round or self._why_overtaken:
                 break
             counts = Counter(row.outcome.state.value for row in tally.rows)
             report({"Type": "progress", "Counts": dict(counts)})
@@ -152,6 +172,30 @@ class EventWait:
             if outcome.state in (OutcomeState.HANDLED, OutcomeState.ELSEWHERE)
         ]
         return await self._everybody.superseded_on(runs, event, self._newer)
+
+    def _attendance(self) -> Attendance:
+        attendance = self._survey.attendance()
+        # A handler restarts n1 and n2, and n1 is back first. It finds n2 missing, but the wait that
+        # it resumes would have given n2 the time to return that a member has after a leave.
+        now = self._agent.wall_clock()
+        restarting = {
+            member.name: now - member.since
+            for member in self._agent.outages.missing_members()
+            if member.name in attendance.down and member.since and member.since > self._resumed_from
+        }
+        return attendance._replace(
+            left=attendance.left | restarting, gone=attendance.gone | self._left_since
+        )
+
+    @property
+    def _is_rejoining(self) -> bool:
+        """Whether a resumed wait is so new that its list may yet become complete."""
+        is_new = self._resumed_from < inf and self._now() - self._began < RETURN_TIME
+        return is_new and (not self._is_list_trusted or self._forgotten_count > 0)
+
+    @property
+    def _forgotten_count(self) -> int:
+        return self._counted_at_send - len({row.member for row in self._tally.rows})
 
     @property
     def _is_list_trusted(self) -> bool:
@@ -175,6 +219,11 @@ class EventWait:
         if why := self._why_overtaken:
             rows.append(OutcomeRow(self._agent.name, PluginOutcome("", OutcomeState.UNKNOWN, why)))
             if result is not WaitResult.FAILED:
+                result = WaitResult.UNKNOWN
+        if self._forgotten_count > 0:
+            why = f"it has restarted, and no longer knows {self._forgotten_count} of the members"
+            rows.append(OutcomeRow(self._agent.name, PluginOutcome("", OutcomeState.UNKNOWN, why)))
+            if result in (WaitResult.SUCCEEDED, WaitResult.UNHANDLED):
                 result = WaitResult.UNKNOWN
         return {"Type": "result", "Result": result.value, "Members": list(map(self._fields, rows))}
 
