@@ -71,10 +71,17 @@ def pair(agents):
     [
         (signal.SIGUSR2, False),
         (signal.SIGUSR2, True),
+        (signal.SIGINT, False),
         (signal.SIGINT, True),
         (signal.SIGKILL, False),
     ],
-    ids=["systemd, still running", "systemd, ended meanwhile", "leave", "kill"],
+    ids=[
+        "systemd, still running",
+        "systemd, ended meanwhile",
+        "leave, still running",
+        "leave",
+        "kill",
+    ],
 )
 def test_a_lone_member_restarts(agents, tmp_path, how, ends_first):
     agent = agents.start("serfd", "n1", config=HANDLER)
