@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, structs
 
+from serfd.agent.outages.rules import MEETING_TIME
 from serfd.base.bounded import BoundedMap
 from serfd.events import Member, MemberEvent, MemberEventKind, UserEvent
 from serfd.plugin_host.once import turns
@@ -242,6 +243,9 @@ class Ledger:
             alive_since = joined_at = now - entry.alive_for
             if item.member is not None and item.member.name == member:
                 joined_at = now - answer.member_for
+                item.is_probably_old = False
+            elif now - answer.member_for < self._started_at - MEETING_TIME:
+                item.is_probably_old = False  # it has met all before this node's start
             if entry.receipt:
                 self._settle(item, entry.receipt, entry.caller)
                 # The receipt is that of a newer event, which has replaced this one.
@@ -256,6 +260,12 @@ class Ledger:
                 self._first_to_ask[item.digest] = self._member_in_call or member
                 poll.wait_for(self._first_to_ask[item.digest])
                 poll.is_early = not entry.is_busy
+
+    def drop_old_joins(self, poll: Poll) -> None:
+        """After all have answered, drop the joins that nobody has shown to be news."""
+        for item in poll.open_items:
+            if item.is_probably_old:
+                item.call = NO_CALL
 
     def called(self, poll: Poll, items: Sequence[Item], date: float) -> None:
         """Note that this node's hook has handled `items`, at `date` in seconds since 1970.

@@ -11,10 +11,11 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from serfd.agent.agent import Agent
+from serfd.agent.outages.rules import MEETING_TIME
 from serfd.agent.view import may_act
 from serfd.events import LIVING, Member, MemberEvent, MemberEventKind, Status, Trust, UserEvent
 from serfd.plugin_host.once.change_history import ChangeHistory, Item
-from serfd.plugin_host.once.ledger import Poll
+from serfd.plugin_host.once.ledger import PAUSE, Poll
 
 
 @dataclass(eq=False, repr=False)
@@ -31,6 +32,10 @@ class MemberView:
         self._stored: list[MemberEvent | UserEvent] = []
         """The events from before the restart, for as long as they wait for the other members."""
         self._members_changed_at = self._now()
+        self._former = {member.name: member.address for member in self._agent.outages.absentees()}
+        """The addresses of the members that were alive when the last daemon ended."""
+        missing = self._agent.outages.missing_members()
+        self._were_away = {member.name for member in missing} - self._former.keys()
 
     def start(self, stored: Iterable[MemberEvent | UserEvent]) -> None:
         """Note the members that live now, and the events that have waited since before."""
@@ -79,6 +84,8 @@ class MemberView:
         trust = self._agent.trust
         is_cut_off = may_act.may_be_cut_off(trust) or trust is Trust.LEFT
         news = self._history.saw(event, self._now(), may_be_cut_off=is_cut_off)
+        for item in news:
+            item.is_probably_old = self._is_probably_old(item)
         return _members_of(event, news)
 
     def is_in_doubt(self, poll: Poll, claims: Callable[[MemberEvent | UserEvent], bool]) -> bool:
@@ -98,6 +105,20 @@ class MemberView:
             return False
         doubt = may_act.doubt_about_outages(self._agent.outages.situation())
         return bool(self._stored or doubt)
+
+    def _is_probably_old(self, item: Item) -> bool:
+        """Return whether a member probably seems to join only because this node has just started.
+
+        n2 and n3 restart together, and meet each other first. To both, n1 then looks like news.
+        """
+        member = item.member
+        is_met = item.kind is MemberEventKind.JOIN and item.is_first_seen
+        if not is_met or member is None or member.name in self._were_away:
+            return False
+        if member.name in self._former:
+            is_soon = item.seen_at < self._agent.started_at + MEETING_TIME
+            return is_soon and member.address == self._former[member.name]
+        return (member.since or 0.0) < self._agent.seeds_tried_at + PAUSE
 
     def _without_own_update(self, event: MemberEvent) -> MemberEvent:
         """Return an update without this starting node, whose early tags no other member sees."""
