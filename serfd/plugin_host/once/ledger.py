@@ -193,6 +193,7 @@ class Ledger:
                 ltime=item.ltime,
                 name=item.name,
                 is_replaceable=item.is_replaceable,
+                up_for=max(0.0, now - self._started_at) if item.is_chosen else None,
             )
             for item in items
         ]

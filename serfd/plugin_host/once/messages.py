@@ -76,6 +76,8 @@ class ItemQuestion(Struct, array_like=True):
     is_replaceable: bool = False
     """Whether the asker was still coalescing this user event when it stopped, and has read it from
     disk since. The receipt of a newer event of the same name then counts for it too."""
+    up_for: _Seconds | None = None
+    """For an event for chosen members, the seconds since the asker began to answer questions."""
 
 
 class OnceQuestion(Struct):

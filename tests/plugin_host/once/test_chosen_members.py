@@ -1,36 +1,16 @@
 """`once` with events for chosen members."""
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from plugins.webhook.events.ledger import key_of
 from serfd.client.envelopes import envelope
-from serfd.hooks import UserEvent, hookimpl
+from serfd.hooks import UserEvent
 from serfd.plugin_host.once.change_history import digest_of
+from tests.plugin_host.once.site import Site
+from tests.plugin_host.snapshots import snapshots
 
-
-class Site:
-    """Four members whose hook notes its calls, and does not end for a payload in `slow`."""
-
-    def __init__(self, cluster, **table):
-        self.cluster, self.calls, self.slow = cluster, [], set()
-        self.broken = set()
-        site = self
-
-        class Job:
-            @hookimpl
-            async def user_event(self, agent, event):
-                site.calls.append(f"{agent.name}:{event.payload.decode()}")
-                if site.calls[-1] in site.broken:
-                    raise OSError("disk is full")
-                while event.payload.decode() in site.slow:
-                    await agent.sleep(0.1)
-
-        cluster.load(Job, on=cluster.names, once=True, **table)
-
-    def send(self, payload, *nodes, coalesce=False, wait=3):
-        name = envelope("deploy", nodes or None, None)
-        self.cluster.simulation.user_event("n1", name, payload.encode(), coalesce=coalesce)
-        self.cluster.simulation.pass_time(wait)
+__all__ = ["snapshots"]
 
 
 @pytest.fixture
@@ -130,3 +110,55 @@ def test_a_stop_does_not_leave_an_event_to_members_that_are_not_chosen(cluster):
     site.slow.clear()
     assert "left to other members" not in cluster.log
     assert "events are dropped" in cluster.log
+
+
+@pytest.fixture
+def pair(serf_cluster, tmp_path, snapshots):
+    return serf_cluster(2, state_dir=str(tmp_path / "state"))
+
+
+def test_an_event_that_has_waited_for_its_member_does_not_run_after_a_newer_one(pair):
+    site = Site(pair)
+    site.send("v0")
+    pair.stop("n2")
+    site.send("v1", "n2")
+    site.send("v2", wait=30)
+    pair.restart("n2")
+    site.send("v3", "n2")
+    assert site.calls == ["n1:v0", "n1:v2", "n2:v3"]
+    assert "waited for this member" in site.listed("n2")["v1"]
+
+
+def test_that_holds_for_a_restart_that_nobody_has_noticed(pair):
+    site = Site(pair)
+    site.send("v0")
+    daemon = pair._hosts["n2"].daemon
+    stopped = Deferred.fromCoroutine(daemon.stop())  # its node still answers, and stores events
+    site.send("v1", "n2")
+    site.send("v2")
+    assert stopped.called
+    pair.simulation.stop("n2")
+    pair._hosts["n2"].end()
+    pair.restart("n2")
+    site.wait(5)
+    assert site.calls == ["n1:v0", "n1:v2"]
+    assert list(site.listed("n2")) == ["v1"]
+
+
+@pytest.mark.parametrize(("name", "chosen"), [("report", ()), ("deploy", ("n1",))])
+def test_it_runs_after_events_of_another_name_or_for_other_members(pair, name, chosen):
+    site = Site(pair)
+    site.send("v0")
+    pair.stop("n2")
+    site.send("v1", "n2")
+    site.send("v2", *chosen, name=name, wait=30)
+    pair.restart("n2")
+    site.wait(5)
+    assert site.calls == ["n1:v0", "n1:v2", "n2:v1"]
+
+
+def test_a_job_that_gossip_brings_late_to_a_living_member_still_runs(cluster):
+    site = Site(cluster)
+    site.send("v1", "n2", coalesce=True, wait=0)
+    site.send("v2", wait=10)
+    assert site.calls == ["n1:v2", "n2:v1"]
