@@ -76,13 +76,31 @@ class _Judge:
             )
             is_late = first_event.sender == then_event.sender and first.number > then.number
             retries = record.steps_for("retry", host, table, then.number)
-            self._check(Rule.ORDER, not is_late or retries, complaint, table)
+            may_be_late = retries or self._has_waited_for_its_hosts(then, passed_by=first)
+            self._check(Rule.ORDER, not is_late or may_be_late, complaint, table)
             # Neither the receiver nor another member knows when a run that was cut off ends.
             is_cut = record.has_step(CUTS, [first.host], since=first.began, until=then.began)
             if is_cut and (table == "my_post" or not is_same_host):
                 continue
             overlaps = first.has_ended and then.began < first.ended
             self._check(Rule.ORDER, not overlaps, f"{complaint}, beside it", table)
+
+    def _has_waited_for_its_hosts(self, run, *, passed_by):
+        """With `once`, the others go on while all hosts that an event has chosen are down.
+
+        It then runs late, unless a host remembers that a newer event of its name has run.
+        """
+        record = self._record
+        event = record.event(run.number)
+        sent_at = record.sent_at[run.number]
+        were_down = all(
+            record.has_step(STOPS, [host], since=sent_at, until=passed_by.began)
+            for host in event.chosen
+        )
+        if passed_by.host in event.chosen or not were_down:
+            return False
+        has_forgotten = record.has_step(STOPS, [passed_by.host], since=sent_at, until=run.began)
+        return has_forgotten or event.name != record.event(passed_by.number).name
 
     def _judge_choice(self, host, table, event):
         if any(run.host == host for run in self._record.runs_of(host, table, event.number)):

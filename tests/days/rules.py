@@ -37,9 +37,7 @@ class Rule(StrEnum):
     """`serfctl status` names a table with a failed event until a newer one of its name succeeds."""
 
 
-KNOWN_FAULTS = [
-    (Rule.ORDER, "with once"),
-]
+KNOWN_FAULTS = []
 """These are judged and reported, but fail no day. Delete a line when you have mended its fault."""
 
 

@@ -155,6 +155,21 @@ def test_an_older_event_may_follow_a_newer_one_only_as_a_retry():
     assert day.broken() == set()
 
 
+@pytest.mark.parametrize(
+    ("newer", "is_down", "broken"),
+    [("backup", True, set()), ("backup", False, {Rule.ORDER}), ("deploy", True, {Rule.ORDER})],
+)
+def test_with_once_only_another_name_passes_an_event_whose_host_is_down(newer, is_down, broken):
+    day = MadeUpDay(once=True)
+    day.send("deploy", chosen=("n1",))
+    day.send(newer, chosen=("n1", "n2"))
+    if is_down:
+        day.step("restart")
+    day.run(2, host="n2")
+    day.run(1)
+    assert day.broken() == broken
+
+
 def test_two_runs_of_a_table_must_not_overlap():
     day = MadeUpDay()
     day.send()
