@@ -192,7 +192,7 @@ def test_a_leave_finishes_and_a_stopped_agent_rejects_commands() -> None:
 
 class PreparingHost(NoHost):
     def __init__(self, prepare) -> None:
-        self.prepare_leave = prepare
+        self.prepare_leave = lambda outwaits_calls: prepare()
 
 
 def test_a_leave_begins_when_the_plugins_are_prepared() -> None:

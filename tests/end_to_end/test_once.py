@@ -1,6 +1,10 @@
 """`once` among real daemons."""
 
+import signal
+
 import pytest
+
+from tests.end_to_end.processes import until
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
@@ -50,3 +54,21 @@ def test_the_tags_that_a_member_starts_with_are_no_update(agents, tmp_path):
     agent.wait_for_log("user_event('deploy') was handled by")
 
     assert seen.read_text() == "user\n"
+
+
+def test_ctrl_c_lets_a_script_finish_that_outlasts_the_time_of_other_leaves(agents, tmp_path):
+    runs = tmp_path / "runs"
+    script = f"echo $SERF_SELF_NAME >>{runs}; sleep 5; echo ended >>{runs}"
+    table = {"once": True, "hook_timeout": "1m", "handlers": [f"user={script}"]}
+    config = {"hook_timeout": "4s", "plugins": {"script": table}}
+    pair = agents.cluster({"a": "serfd", "b": "serfd"}, configs={"serfd": config})
+    with pair["a"].client() as client:
+        client.event("deploy")
+    until("the script runs", lambda: runs.exists() and runs.read_text())
+    caller = runs.read_text().strip()
+
+    pair.pop(caller).signal(signal.SIGINT)
+    (other,) = pair.values()
+    other.wait_for_log("user_event('deploy') was handled by")
+
+    assert runs.read_text().split() == [caller, "ended"]

@@ -75,11 +75,16 @@ class Peers:
         # The member's first question may have overtaken this answer.
         if self._last_question_at.get(member, -inf) < lack.asked_at:
             self._lacks[member] = lack
+            self._last_question_at.pop(member, None)
 
     def note_asking(self, member: str, now: float) -> None:
         """Note that a member has asked this node a question, and so has the plugin now."""
         self._lacks.pop(member, None)
         self._last_question_at[member] = now
+
+    def with_plugin(self, living: Set[str]) -> set[str]:
+        """Return the members whose answers or questions have shown that they have the plugin."""
+        return {*self.known, *self._last_question_at} & set(living)
 
     def heirs(self, living: Set[str]) -> set[str]:
         """Return the members that will probably handle the events that wait on this node."""
