@@ -264,12 +264,17 @@ class Record:
         ends = (it.ended for it in event.calls if it.has_failed and it.life.member == member)
         return min([*ends, self.superseded.get((event, member), inf)])
 
-    def note_superseded(self, event, member):
-        """That is right only for an event that has failed, if another of its name has worked."""
+    def note_uncalled(self, event, life):
+        """That is right on a member that leaves, or after another event of its name has worked.
+
+        In the second case, the event must have failed, or have been sent before the daemon's start.
+        """
         has_failed = any(call.end is not End.WORKED for call in event.calls)
+        has_waited = life.earlier is not None and event.sent_at < life.began
         namesakes = (call for call in self.calls if call.event.name == event.name)
-        if has_failed and any(call.has_worked for call in namesakes):
-            self.superseded.setdefault((event, member), self.now())
+        is_superseded = (has_failed or has_waited) and any(call.has_worked for call in namesakes)
+        if is_superseded or life.has_left:
+            self.superseded.setdefault((event, life.member), self.now())
 
     def waits(self, life):
         """Return, by event, from when to when a daemon certainly had it waiting for a call."""

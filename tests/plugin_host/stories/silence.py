@@ -20,6 +20,10 @@ def silent_waits(record):
     for life in record.lives:
         waits = record.waits(life).values()
         moves = [*successes, *(it.asked for it in record.skips), *life.reloads, *_own_moves(life)]
+        # A member that is cut off learns of the others' moves only when it is back.
+        moves += [
+            cut.ended for cut in record.cuts if any(cut.began < at < cut.ended for at in moves)
+        ]
         for status in life.statuses:
             since, now = status.at - HOLD_UP_MAX - LAG, status.at
             if not any(began <= since and now < ended for began, ended in waits):
@@ -73,7 +77,8 @@ def silent_stops(record):
             continue
         if any(it.is_killed or it.ended == inf for it in holders):
             continue
-        warned = [at for at, text in record.warnings if "events are dropped" in text]
+        warnings = "events are dropped", "not run: this member has left"
+        warned = [at for at, text in record.warnings if any(it in text for it in warnings)]
         if not any(it.stopping_at <= at <= it.ended for it in holders for at in warned):
             yield f"{holders} have stopped, and none warns that {event} is lost"
 
