@@ -12,7 +12,10 @@ from tests.plugins.script.script_host import result
 
 @pytest.fixture
 def start(serf_cluster, tmp_path, monkeypatch):
-    """Returns the `Operator` of `script` on n1. The script `slow` takes five minutes."""
+    """Returns the `Operator` of `script` on n1.
+
+    The script `slow` takes five minutes, and `filter` exits with 1 in silence.
+    """
     with ExitStack() as stack:
 
         def start(size=2, **table):
@@ -24,7 +27,8 @@ def start(serf_cluster, tmp_path, monkeypatch):
             def run(machine, argv, *, stdin, **_):
                 op.begun.append(f"{argv[-1]} {stdin.decode().split()[0]}")
                 is_slow = argv[-1] == "slow" and op.slow
-                return deferLater(machine.reactor, 300 if is_slow else 0, result)
+                status = int(argv[-1] == "filter")
+                return deferLater(machine.reactor, 300 if is_slow else 0, result, status=status)
 
             monkeypatch.setattr(VirtualMachine, "run_program", run)
             cluster.load("script", **table)

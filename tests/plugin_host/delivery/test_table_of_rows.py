@@ -159,3 +159,11 @@ def test_only_a_durable_plugins_events_wait_for_no_sync(operate, monkeypatch, du
         op.send("v1", wait=2)
     assert op.done == (["v1"] if durable else [])
     syncs.pop().callback(None)
+
+
+def test_a_change_that_equals_a_failed_one_is_no_retry_and_gets_all_scripts(start):
+    op = start(handlers=["member-update=quick", "member-update=filter"])
+    for role in "ababa":
+        op.cluster.update_tags("n2", role=role)
+        op.wait(3)
+    assert op.begun == ["quick n2", "filter n2"] * 5

@@ -96,3 +96,12 @@ def test_such_a_row_outlasts_a_reload_that_replaces_the_plugin(start, receiver):
     op.cluster.reload(on=other, url=f"http://{receiver.address}", events=["user"], rate=5, **SHARED)
     assert posted(op.cluster, receiver) == ["v1"]
     assert op.states(on=other) == {"v1": "handled"}
+
+
+def test_a_change_that_equals_a_refused_one_is_posted_once(start, receiver):
+    op = start(events=["member-update"], once=True)
+    receiver.answers = [(403, {})]
+    for role in "abab":
+        op.cluster.update_tags("n2", role=role)
+        op.wait(20)
+    assert len(receiver.posts()) == 4
