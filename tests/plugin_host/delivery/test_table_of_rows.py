@@ -3,6 +3,7 @@
 import pytest
 from twisted.internet.defer import Deferred
 
+from serfd.hooks import RetryLater, hookimpl
 from serfd.plugin_host.delivery import table
 from serfd.plugin_host.durable.syncer import Syncer
 from tests.plugin_host.dead_letters.conftest import operate
@@ -167,3 +168,24 @@ def test_a_change_that_equals_a_failed_one_is_no_retry_and_gets_all_scripts(star
         op.cluster.update_tags("n2", role=role)
         op.wait(3)
     assert op.begun == ["quick n2", "filter n2"] * 5
+
+
+@pytest.mark.parametrize(("error", "count"), [(RetryLater(600), 1), (OSError("down"), 5)])
+def test_a_merge_neither_ends_a_pause_nor_adds_repeats(serf_cluster, error, count):
+    calls = []
+
+    class Pager:
+        @hookimpl
+        def member_leave(self, members):
+            calls.append(members)
+            raise error
+
+    cluster = serf_cluster(3)
+    with cluster.errors_allowed():
+        cluster.load(Pager, event_retries=4)
+        for name in "n2", "n3":
+            cluster.leave(name)
+            cluster.run(4)
+        cluster.run(100)
+        assert (len(calls), cluster.stats().merged) == (count, 1)
+        cluster.close()
