@@ -189,3 +189,13 @@ def test_a_merge_neither_ends_a_pause_nor_adds_repeats(serf_cluster, error, coun
         cluster.run(100)
         assert (len(calls), cluster.stats().merged) == (count, 1)
         cluster.close()
+
+
+def test_a_filter_that_declines_the_end_at_an_old_address_loses_no_event(start):
+    op = start(3, handlers=["member-join=add", "member-leave,member-failed=filter"])
+    op.cluster.stop("n1")
+    op.cluster.fail("n3")
+    op.cluster.restart("n3", new_address=True)
+    op.cluster.restart("n1")
+    op.wait(20)
+    assert (op.begun.count("filter n3"), op.cluster.stats().lost) == (1, 0)
