@@ -5,6 +5,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.hooks import RetryLater, hookimpl
 from serfd.plugin_host.delivery import table
+from serfd.plugin_host.durable.store import DiskStore
 from serfd.plugin_host.durable.syncer import Syncer
 from tests.plugin_host.dead_letters.conftest import operate
 from tests.plugin_host.dead_letters.operating import notes, refusal
@@ -199,3 +200,22 @@ def test_a_filter_that_declines_the_end_at_an_old_address_loses_no_event(start):
     op.cluster.restart("n1")
     op.wait(20)
     assert (op.begun.count("filter n3"), op.cluster.stats().lost) == (1, 0)
+
+
+def test_a_stop_while_a_record_is_written_leaves_the_script_to_the_next_start(start, monkeypatch):
+    written = Deferred()
+
+    async def write_slowly(*_, **__):
+        await written
+        return True
+
+    op = start(handlers=["user=deploy"])
+    with monkeypatch.context() as patch:
+        patch.setattr(DiskStore, "before_work", write_slowly)
+        send(op, "deploy", "v1")
+        op.wait(3)
+        op.cluster.stop("n1")
+    written.callback(None)
+    op.cluster.restart("n1")
+    op.wait(10)
+    assert (op.begun, op.states()) == (["deploy v1"], {"v1": "handled"})
