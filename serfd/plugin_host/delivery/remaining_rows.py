@@ -24,9 +24,10 @@ def close_remaining_rows(context: DeliveryContext, option: Option) -> None:
         _list_for_removal(context, option)
     leave_stored(context)
     table.drop([row for row in table.open.values() if row.is_detached])  # other members have them
-    if rows := list(table.open.values()):
-        _report_dropped(context, option, rows)
-        table.drop(rows)
+    rows = list(table.open.values())
+    if unfinished := [row for row in rows if not table.runs_last_program(row)]:
+        _report_dropped(context, option, unfinished)
+    table.drop(rows)
 
 
 def leave_stored(context: DeliveryContext) -> None:

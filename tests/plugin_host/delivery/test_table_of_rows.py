@@ -219,3 +219,13 @@ def test_a_stop_while_a_record_is_written_leaves_the_script_to_the_next_start(st
     op.cluster.restart("n1")
     op.wait(10)
     assert (op.begun, op.states()) == (["deploy v1"], {"v1": "handled"})
+
+
+@pytest.mark.parametrize(("handlers", "count"), [([], 0), (["user=quick"], 1)])
+def test_a_stop_drops_no_event_whose_last_script_is_running(start, handlers, count):
+    op = start(handlers=["user=slow", *handlers], durable=False)
+    op.slow = {"slow"}
+    send(op, "deploy", "v1")
+    op.wait(3)
+    op.cluster.stop("n1")
+    assert op.cluster.log.count("waiting events are dropped") == count
