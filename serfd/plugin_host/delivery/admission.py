@@ -77,14 +77,14 @@ class Admission:
         rows = [Row(event) for event in events if self._context.terms.matches(event)]
         for row in rows:
             self._table.give_up(row, why, "not run", TOO_OLD)
-        if self._awaits_filters:
+        if self._context.terms.awaits_filters:
             self._missed_early += rows
         self._option.missed()
         return len(rows)
 
     def put_lost(self, count: int) -> None:
         """Tell a plugin that handles user events of those that this member has missed for good."""
-        if self._awaits_filters:
+        if self._context.terms.awaits_filters:
             self._lost_early += count
         elif self._context.terms.matches_user_events:
             self._table.lost += count
@@ -111,16 +111,11 @@ class Admission:
         if lost:
             self.put_lost(lost)
 
-    @property
-    def _awaits_filters(self) -> bool:
-        terms = self._context.terms
-        return terms.takes_rows and terms.filters is None
-
     def _count_handlers(self, event: Pending) -> int:
-        plugin = self._context.plugin
-        if self._awaits_filters or not plugin.traits.has_handlers or type(event) is Lost:
+        plugin, terms = self._context.plugin, self._context.terms
+        if terms.awaits_filters or not plugin.traits.has_handlers or type(event) is Lost:
             return 0
-        return self._context.terms.count_handlers(event) if hook_of(event) in plugin.hooks else 0
+        return terms.count_handlers(event) if hook_of(event) in plugin.hooks else 0
 
     def _overflowed(self) -> None:
         self._context.tally.overflowed()

@@ -66,6 +66,11 @@ class Terms(NamedTuple):
         return sum(not queue.filters.isdisjoint(names) for queue in self.queues)
 
     @property
+    def awaits_filters(self) -> bool:
+        """Whether the plugin has yet to name the events on which it acts."""
+        return self.takes_rows and self.filters is None
+
+    @property
     def matches_user_events(self) -> bool:
         """Whether the plugin acts on some user event."""
         return self.filters is None or any(item.startswith(("*", "user")) for item in self.filters)

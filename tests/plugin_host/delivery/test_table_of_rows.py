@@ -2,9 +2,12 @@
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
+from serfd.agent import mailbox
 from serfd.hooks import RetryLater, hookimpl
 from serfd.plugin_host.delivery import table
+from serfd.plugin_host.delivery.runner import PluginRunner
 from serfd.plugin_host.durable.store import DiskStore
 from serfd.plugin_host.durable.syncer import Syncer
 from tests.plugin_host.dead_letters.conftest import operate
@@ -229,3 +232,19 @@ def test_a_stop_drops_no_event_whose_last_script_is_running(start, handlers, cou
     op.wait(3)
     op.cluster.stop("n1")
     assert op.cluster.log.count("waiting events are dropped") == count
+
+
+def test_a_backlog_keeps_its_limit_while_a_replacement_starts(start, monkeypatch):
+    start_now = PluginRunner.start
+
+    def start_slowly(runner):
+        send(op, "deploy", "v2", "v3")
+        return deferLater(runner.clock, 3, start_now, runner)
+
+    op = behind_a_slow_script(start, "user:deploy=deploy", durable=False)
+    monkeypatch.setattr(mailbox, "MAILBOX_SIZE", 1)
+    monkeypatch.setattr(PluginRunner, "start", start_slowly)
+    handlers = ["user:backup=slow", "user:deploy=deploy"]
+    op.cluster.reload(handlers=handlers, durable=False, event_retries=1)
+    op.wait(300)
+    assert op.begun == ["slow b", "deploy v1", "deploy v2", "deploy v3"]
