@@ -33,6 +33,8 @@ class Admission:
         self._missed_early: list[Row] = []
         self._lost_early = 0
         self._has_declared = False
+        self._first_key = self._table.waiting.next_key
+        """The rows from this key on have come to this instance."""
         self._table.count_handlers = self._count_handlers
 
     def put(self, event: MemberEvent | ServiceEvent | UserEvent) -> None:
@@ -96,9 +98,11 @@ class Admission:
         """Apply the plugin's new filters to what has come before them."""
         self._limit.recount()
         # Between reloads, filters change only because the plugin has looked at its files again.
-        # So these handlers may have been gone before their events came.
-        if self._has_declared and not self._context.is_reloading:
-            for row in self._table.open.values():
+        # So these handlers may have been gone before their events came. A copy of a bundled plugin
+        # has no traits, and seems to have a handler for every event until it names its filters.
+        is_review = self._has_declared and not self._context.is_reloading
+        for row in self._table.open.values():
+            if is_review or (not self._has_declared and row.key >= self._first_key):
                 row.handlers = min(row.handlers, self._count_handlers(row.pending))
         self._has_declared = True
         missed, self._missed_early = self._missed_early, []

@@ -1,5 +1,8 @@
 """What an operator reads is what has happened to an event, also after a reload or a restart."""
 
+import shutil
+from pathlib import Path
+
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
@@ -248,3 +251,16 @@ def test_a_backlog_keeps_its_limit_while_a_replacement_starts(start, monkeypatch
     op.cluster.reload(handlers=handlers, durable=False, event_retries=1)
     op.wait(300)
     assert op.begun == ["slow b", "deploy v1", "deploy v2", "deploy v3"]
+
+
+def test_a_copy_of_a_bundled_plugin_lists_no_early_event_that_never_had_a_handler(
+    operate, tmp_path_factory
+):
+    copy = tmp_path_factory.mktemp("plugins") / "mine"
+    shutil.copytree(Path(__file__).parents[3] / "plugins/script", copy)
+    op = operate()
+    op.name = "mine"
+    op.cluster.load(copy, handlers=["user:deploy=true"])
+    op.cluster.restart("n1")
+    op.wait(3)
+    assert (op.states(), notes(op)) == ({}, [])
