@@ -22,6 +22,12 @@ class SignedSeconds(Seconds):
     __slots__ = ()
 
 
+class DefaultSeconds(Seconds):
+    """The default of a setting that does more if it is written out, even with the same value."""
+
+    __slots__ = ()
+
+
 class SecondsOrAuto(Seconds):
     """A duration, or `"auto"` for a setting whose default is more than a time."""
 

@@ -3,6 +3,7 @@
 import logging
 
 from serfd.base.problems import NodeProblem, ProblemSlot, Report
+from serfd.config.durations import DefaultSeconds
 from serfd.config.settings import Config, reloadable_settings
 
 _log = logging.getLogger("serfd.agent")
@@ -22,7 +23,7 @@ class PendingRestart:
         waiting = [
             key
             for key in config.__struct_fields__
-            if key not in applied and getattr(config, key) != getattr(self._running, key)
+            if key not in applied and _differ(getattr(config, key), getattr(self._running, key))
         ]
         for key in waiting:
             _log.warning("%s has changed: needs a restart", key)
@@ -34,3 +35,7 @@ class PendingRestart:
         problem = NodeProblem("restart", cause, remedy, subject="configuration", may_pass=False)
         self._problem.set(problem if waiting else None)
         return waiting
+
+
+def _differ(new: object, old: object) -> bool:
+    return new != old or isinstance(new, DefaultSeconds) != isinstance(old, DefaultSeconds)

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.task import Clock
 
 from serfd.agent.agent import Agent
-from serfd.config.durations import Seconds
+from serfd.config.durations import DefaultSeconds
 from serfd.plugin_host.durable.journal import FILE, SqliteJournal
 from serfd.plugin_host.durable.syncer import Syncer
 from serfd.plugin_host.host import PluginHost
@@ -46,4 +46,5 @@ def storing_host(agent: Agent, clock: Clock, **options: Any) -> Iterator[PluginH
 
     syncer = Syncer(None, clock, agent.in_thread)
     with ExitStack() as journals:
-        yield PluginHost(agent, clock, hook_timeout=Seconds(30), journal=open_journal, **options)
+        limit = DefaultSeconds(30)
+        yield PluginHost(agent, clock, hook_timeout=limit, journal=open_journal, **options)

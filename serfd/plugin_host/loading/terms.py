@@ -50,6 +50,8 @@ class Terms(NamedTuple):
     """The most events that may wait for each of the `queues`."""
     stop_patience: float = inf
     """Seconds that a stop gives the rows to begin. If finite, it leaves running work alone."""
+    program_age_max: float = inf
+    """Seconds after which its programs have been killed, unless that is impossible."""
 
     def matches(self, event: object) -> bool:
         """Return whether the plugin acts on an event, as far as its filters say."""
