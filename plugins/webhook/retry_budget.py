@@ -9,13 +9,15 @@ from serfd.hooks import HttpReply
 
 from .timing import CHANGE_WAIT, DOUBT_WAIT, OUTAGE_WAIT
 
-_BUSY = (429, 503)
-_DOUBTFUL = (0, 502, 504)
+NOT_TAKEN = (429, 503, 521, 522, 523, 525, 526, 530)
+"""The receiver is busy or down. From 521 on, Cloudflare says that it cannot connect to it."""
+UNANSWERED = (502, 504, 520, 524)
+"""A proxy has got no proper answer from the receiver. The last two are Cloudflare's."""
 
 
 def may_be_handled(reply: HttpReply, *, was_sent: bool) -> bool:
     """Return whether a failed attempt leaves open what the receiver has done with the post."""
-    return reply.status in _DOUBTFUL and (was_sent or reply.status != 0)
+    return reply.status in UNANSWERED or (was_sent and reply.status == 0)
 
 
 class RetryBudget:
@@ -35,7 +37,7 @@ class RetryBudget:
             self._doubtful_for += max(0.0, now - self._doubtful_at)
         is_doubtful = may_be_handled(reply, was_sent=was_sent)
         self._doubtful_at = now if is_doubtful else None
-        self._is_awaited = is_doubtful or not was_sent or reply.status in _BUSY
+        self._is_awaited = is_doubtful or not was_sent or reply.status in NOT_TAKEN
 
     @property
     def is_doubtful(self) -> bool:
@@ -55,4 +57,4 @@ class ChangeBudget(RetryBudget):
     """
 
     def note(self, reply: HttpReply, now: float, *, was_sent: bool) -> None:
-        self._is_awaited = reply.status in _BUSY and now < self._arrived_at + CHANGE_WAIT
+        self._is_awaited = reply.status in NOT_TAKEN and now < self._arrived_at + CHANGE_WAIT

@@ -77,7 +77,14 @@ def test_events_of_other_names_take_no_room_and_stay_off_the_disk(load, receiver
 
 @pytest.mark.parametrize(
     ("status", "table", "seconds"),
-    [(502, {}, 600), (500, {}, 15), (503, {"hook_timeout": "60s"}, 45)],
+    [
+        (502, {}, 600),
+        (520, {}, 600),
+        (524, {}, 600),
+        (500, {}, 15),
+        (503, {"hook_timeout": "60s"}, 45),
+        (521, {"hook_timeout": "30s"}, 15),
+    ],
 )
 def test_an_event_that_keeps_failing_holds_up_the_next_only_for_a_time(
     load, receiver, status, table, seconds
@@ -89,6 +96,26 @@ def test_an_event_that_keeps_failing_holds_up_the_next_only_for_a_time(
         assert posted(cluster, receiver, seconds) == []
         assert posted(cluster, receiver, 120) == ["v2"]
     assert Operator(cluster, "webhook").rows()["v1"]["state"] == "failed"
+
+
+@pytest.mark.parametrize("status", [521, 522, 523, 525, 526, 530])
+def test_events_wait_while_cloudflare_cannot_reach_the_receiver(load, receiver, status):
+    cluster = load()
+    receiver.refuses, receiver.refusal = lambda post: True, (status, {})
+    send(cluster, "v1", "v2")
+    assert posted(cluster, receiver, 900) == []
+    receiver.refuses = lambda post: False
+    assert posted(cluster, receiver, 90) == ["v1", "v2"]
+
+
+def test_a_members_failure_waits_while_cloudflare_cannot_reach_the_receiver(load, receiver):
+    cluster = load(3, ["user:deploy", "member-failed"], once=True)
+    receiver.refuses, receiver.refusal = lambda post: True, (521, {})
+    cluster.fail("n3")
+    cluster.run(120)
+    receiver.refuses = lambda post: False
+    cluster.run(90)
+    assert [post["event"] for post in receiver.posts()] == ["member-failed"]
 
 
 def test_patience_with_a_busy_receiver_ends_after_a_day():
