@@ -39,6 +39,13 @@ class EventFilter:
                 self._context.notify(self.notify_turned_away, event)
         return self.decisions[digest]
 
+    def take_chosen_late(self) -> list[UserEvent]:
+        """Remove from `turned_away` the events that the present tags admit, and return them."""
+        events = list(filter(self._is_chosen, self.turned_away))
+        for event in events:
+            self.turned_away.remove(event)
+        return events
+
     def _is_chosen(self, event: UserEvent) -> bool:
         local = self._memberlist.local
         try:

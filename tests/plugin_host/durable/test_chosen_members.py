@@ -6,6 +6,7 @@ import pytest
 from serfd.agent.last_run import Boot
 from serfd.client.envelopes import envelope
 from serfd.events import UserEvent
+from serfd.hooks import hookimpl
 from serfd.plugin_host.durable.journal_file import decode, encode
 from serfd.testing.virtual_machine import VirtualMachine
 from tests.plugin_host.dead_letters.operating import Operator
@@ -37,6 +38,10 @@ def send(op, name, payload):
 def kill(op):
     op.cluster.simulation.kill("n1")
     op.cluster._hosts["n1"].end()
+
+
+def user_rows(op):
+    return [row for row in op.listing()["Deliveries"] if row["event"] == "user"]
 
 
 def done_after_restart(op, **tags):
@@ -75,6 +80,41 @@ def test_no_replay_revives_an_event_that_the_member_has_declined(op):
     kill(op)
     send(op, WEB, "v2")
     assert done_after_restart(op, role="web") == ["v2"]
+
+
+@pytest.mark.parametrize("failed_starts", [0, 1])
+@pytest.mark.parametrize("once", [False, True])
+def test_an_event_for_a_tag_that_a_start_sets_too_late_is_listed(op, once, failed_starts):
+    errors = []
+
+    class Role:
+        @hookimpl
+        async def start(self, agent):
+            await agent.sleep(2)
+            if errors:
+                raise errors.pop()
+            await agent.update_tags({"role": "web"})
+
+    op.cluster.reload("job", once=once)
+    op.cluster.load(Role)
+    kill(op)
+    errors += [OSError("the inventory is down")] * failed_starts
+    send(op, WEB, "v1")
+    send(op, envelope("deploy", None, {"role": "db"}), "theirs")
+    done_after_restart(op)
+    op.wait(20)
+    (row,) = user_rows(op)
+    assert (row["payload"], row["state"], "first_tags" in row["error"]) == ("v1", "failed", True)
+    op.retry("all", force=True, wait=10)
+    assert op.done.count("v1") == 1
+
+
+def test_an_event_stays_declined_if_the_member_gets_its_tag_after_the_start(op):
+    op.cluster.restart("n1")
+    send(op, WEB, "v1")
+    op.cluster.update_tags("n1", role="web")
+    op.cluster.reload("job", hook_timeout="1m")
+    assert user_rows(op) == []
 
 
 @pytest.mark.parametrize("how", ["kill", "stop", "reboot"])
