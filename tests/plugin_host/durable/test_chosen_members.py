@@ -1,15 +1,18 @@
 """Events for chosen members across restarts and reboots."""
 
+import json
+import shutil
+
 import msgpack
 import pytest
 
-from serfd.agent.last_run import Boot
+from serfd.agent.last_run import FILE, Boot
 from serfd.client.envelopes import envelope
 from serfd.events import UserEvent
 from serfd.hooks import hookimpl
 from serfd.plugin_host.durable.journal_file import decode, encode
 from serfd.testing.virtual_machine import VirtualMachine
-from tests.plugin_host.dead_letters.operating import Operator
+from tests.plugin_host.dead_letters.operating import Operator, refusal
 from tests.plugin_host.snapshots import snapshots
 
 __all__ = ["snapshots"]
@@ -142,6 +145,55 @@ def test_with_once_an_event_for_one_member_runs_or_is_listed(op, monkeypatch, ho
     assert op.states() == {"shared": "handled"} | dict.fromkeys(
         ["running", "waiting", "missed"], state
     )
+
+
+def copy_waiting_events_to_n2(op, state_dir, **table):
+    """Stop both members, and give n2 the state of n1, in which four events wait."""
+    op.cluster.reload("job", **table)
+    op.cluster.update_tags("n1", role="web")
+    op.stuck = {"by name"}
+    send(op, envelope("deploy", ["n1"], None), "by name")
+    send(op, WEB, "by tag")
+    send(op, envelope("restart", ["n1", "n2"], None), "both")
+    send(op, "other", "everybody")
+    op.cluster.load(op.plugin, on="n2", **table)
+    op.cluster.stop("n2")
+    kill(op)
+    op.stuck.clear()
+    shutil.rmtree(state_dir / "n2" / "job", ignore_errors=True)
+    shutil.copytree(state_dir / "job", state_dir / "n2" / "job")
+    shutil.copy(state_dir / FILE, state_dir / "n2")
+
+
+def done_on_n2(op):
+    op.cluster.restart("n2", tags={"role": "web"})
+    op.wait(10)
+    return [what for what in op.done if what != "service"]
+
+
+@pytest.mark.parametrize("table", [{}, {"durable": True}])
+def test_a_clone_lists_the_events_that_have_chosen_its_origin(op, tmp_path, table):
+    copy_waiting_events_to_n2(op, tmp_path, **table)
+    assert done_on_n2(op) == ["both", "everybody"]
+    states = op.states(on="n2")
+    assert (states["by name"], states["by tag"]) == ("failed", "failed")
+    assert "may not have been chosen" in refusal(op.retry("by tag", on="n2"))
+    op.retry("by tag", on="n2", force=True)
+    assert op.done[-1] == "by tag"
+
+
+def test_a_clone_of_an_older_release_still_lists_the_events_that_name_its_origin(op, tmp_path):
+    copy_waiting_events_to_n2(op, tmp_path)
+    path = tmp_path / "n2" / FILE
+    record = json.loads(path.read_text())
+    del record["member"]
+    path.write_text(json.dumps(record))
+    assert done_on_n2(op) == ["by tag", "both", "everybody"]
+
+
+def test_the_origin_of_a_clone_runs_its_chosen_events(op, tmp_path):
+    copy_waiting_events_to_n2(op, tmp_path)
+    assert done_after_restart(op) == ["by name", "by tag", "both", "everybody"]
 
 
 def test_the_event_of_a_crowded_plugin_keeps_its_name_and_choice(op, monkeypatch):
