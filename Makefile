@@ -2,6 +2,10 @@
 
 # To choose another: make PYTHON=/usr/local/bin/python3.15
 PYTHON ?= python3.15
+CHECK_PYTHON = "$(PYTHON)" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null || { \
+	echo 'serfd needs Python 3.15 or newer; `$(PYTHON)` is not.' \
+	'"Getting Python" in docs/start/install.md has the commands that install it.' \
+	'If you have it, specify its path: make PYTHON=...' >&2; exit 1; }
 BIN := .venv/bin
 # The latest release.
 RELEASE ?= d74c8275
@@ -80,9 +84,7 @@ types: .venv/dev
 # If google-re2 has no wheel, serfd is installed without `patterns`: building it needs a C++ toolchain.
 
 .venv/run: pyproject.toml
-	@"$(PYTHON)" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null || { \
-		echo 'serfd needs Python 3.15 or newer; `$(PYTHON)` is not.' \
-		'Install it, or specify its path: make PYTHON=...' >&2; exit 1; }
+	@$(CHECK_PYTHON)
 	@echo 'Installing serfd and its libraries into .venv. This can take a minute.'
 	@$(PYTHON) -m venv --clear .venv
 	@$(BIN)/pip install --quiet --only-binary google-re2 --editable '.[patterns]' || \

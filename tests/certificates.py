@@ -1,5 +1,9 @@
-"""A certificate authority for tests, which lives as long as its folder."""
+"""A certificate authority for tests, which lives as long as its folder.
 
+As a program, it writes the certificates of test-deb into a folder.
+"""
+
+import sys
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
@@ -127,3 +131,7 @@ def _alternative_name(address: str) -> x509.GeneralName:
         return x509.IPAddress(ip_address(address))
     except ValueError:
         return x509.DNSName(address)
+
+
+if __name__ == "__main__":
+    Authority(Path(sys.argv[1])).sign("server", "127.0.0.1")

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.daemon, pytest.mark.long]
 ELSEWHERE = {
     "start/containers.md": "`make test-container`, systemd/test_containers.py",
     "start/debian.md": "`make test-deb`",
-    "start/install.md": "systemd/conftest.py, system/test_walk_through.py; not offline or pinned",
+    "start/install.md": "systemd/conftest.py, system/test_walk_through.py; pip and the service",
     "operate/migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
     "operate/logs.md": "systemd/test_logs.py",
     "operate/permissions.md": "systemd/test_permissions.py",

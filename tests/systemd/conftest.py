@@ -45,6 +45,7 @@ rm -rf /var/lib/serfd
 def installation() -> tuple[str, str]:
     """Return the page's commands: those that install files, and those that start the service."""
     text = (SOURCE / "docs/start/install.md").read_text(encoding="utf-8")
+    text = text.partition("## With pip")[2]
     with_pip, as_a_service, *_ = re.findall(r"^```sh\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
     files, first, rest = (with_pip + as_a_service).partition("systemctl ")
     return files, first + rest
