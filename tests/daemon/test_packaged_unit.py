@@ -9,6 +9,7 @@ import pytest
 from serfd.base.errors import EXIT_CONFIG, EXIT_DONE
 from serfd.daemon import packaged_unit
 from serfd.daemon.main import main
+from serfd.system.permissions.machine import Machine
 
 IN_A_SMALL_HOST = """
 from serfd.daemon import main, packaged_unit as unit
@@ -44,20 +45,25 @@ def test_a_check_assumes_a_state_directory_only_where_the_unit_provides_it(
 
 
 @pytest.mark.parametrize(
-    ("program", "python", "hidden"),
+    ("program", "python", "cause"),
     [
-        ("/home/serfd", "/opt/a/bin/python", "/home/serfd"),
-        ("/opt/a/bin/serfd", "/run/user/7/python", "/run/user/7/python"),
-        ("/opt/a/bin/serfd", "/opt/a/bin/python", ""),
+        ("/tmp/serfd", "/opt/a/bin/python", "the unit hides /tmp/serfd"),
+        ("/opt/a/bin/serfd", "/run/user/7/python", "/run/user/7 is closed to the user absent"),
+        ("/run/user/8/serfd", "/opt/a/bin/python", ""),
     ],
 )
-def test_a_printed_unit_comes_with_a_warning_if_it_hides_serfd(
-    monkeypatch, capsys, program, python, hidden
+def test_a_printed_unit_comes_with_a_warning_if_it_cannot_reach_serfd(
+    monkeypatch, capsys, tmp_path, program, python, cause
 ):
+    for folder in ("", "run", "run/user", "run/user/8", "run/user/7"):
+        (tmp_path / folder).mkdir(exist_ok=True)
+        (tmp_path / folder).chmod(0o755)
+    (tmp_path / "run/user/7").chmod(0o700)
+    monkeypatch.setattr(packaged_unit, "Machine", lambda: Machine(str(tmp_path), "absent"))
     monkeypatch.setattr(sys, "argv", [program, "--print-unit"])
     monkeypatch.setattr(sys, "executable", python)
     monkeypatch.setattr(packaged_unit, "__file__", "/opt/a/lib/serfd/daemon/packaged_unit.py")
     assert main() == EXIT_DONE
     unit, warning = capsys.readouterr()
     assert f"ExecStart={program} " in unit
-    assert warning.partition(",")[0] == (hidden and f"serfd: this unit hides {hidden}")
+    assert warning.partition(",")[0] == (cause and f"serfd: {cause}")

@@ -88,7 +88,7 @@ After=boot-id.service
 BindReadOnlyPaths=/run/boot_id:/proc/sys/kernel/random/boot_id
 END
 fi
-# A copy, because the original may be in a home directory, which serfd's unit hides.
+# A copy, because the original may be in a home directory, which serfd's user cannot enter.
 mkdir -p installed/opt/python3.15
 cp --archive "$python"/{bin,lib} installed/opt/python3.15
 ln -sf /opt/python3.15/bin/python3.15 installed/usr/local/bin

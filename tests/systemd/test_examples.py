@@ -163,6 +163,36 @@ def test_restricted_programs_work_with_the_settings_that_permissions_names(one):
     one.until("serfctl members | grep health=passing")
 
 
+def test_a_handler_gets_the_true_usage_of_the_disk_with_the_home_directories(one):
+    one.run("mount -t tmpfs -o size=10M,mode=755 homes /home; fallocate -l 9M /home/large")
+    try:
+        start([one], 'event_handlers = ["user=df --output=pcent /home > usage"]')
+        one.run("serfctl event -wait measure")
+        assert one.run("cat /var/lib/serfd/usage").split() == ["Use%", "90%"]
+    finally:
+        one.run("umount /home")
+
+
+def test_programs_give_the_hosts_answers_with_the_settings_that_permissions_names(one):
+    commands = ["ls /tmp/marker", "hostname", "findmnt -no VFS-OPTIONS /"]
+    settings = f"event_handlers = ['user=({'; '.join(commands)}) > answers']"
+
+    def answers():
+        one.run("hostname renamed; serfctl event -wait ask; hostname one")
+        return one.run("cat /var/lib/serfd/answers").splitlines()
+
+    one.run("touch /tmp/marker")
+    start([one], settings)
+    name, options = answers()
+    assert (name, options[:3]) == ("one", "ro,")
+    advice = one.run("serfctl permissions")
+    assert "findmnt shows writable file systems as read-only" in advice
+    advised = re.findall(r"\w+=(?:no|/tmp /var/tmp)", advice)
+    one.configure(settings, unit="\n".join(["[Service]", *advised]))
+    one.run("systemctl restart serfd")
+    assert answers()[:2] == ["/tmp/marker", "renamed"]
+
+
 def test_redis_keeps_a_write_when_its_primary_stops(machines):
     page = "guides/redis.md"
     for machine in machines:

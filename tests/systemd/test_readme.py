@@ -79,13 +79,16 @@ def the_script_runs_when_a_member_fails(machine: Machine) -> None:
 
 
 def common_mistakes_get_their_remedy(machine: Machine) -> None:
-    handlers = '["member-failed=./page.sh", "member-failed=/home/page.sh", "user=>/srv/a"]'
-    machine.run("install ~/serfd/page.sh /home")
-    machine.write("/etc/serfd/more.toml", f"event_handlers = {handlers}")
+    in_home = machine.run("realpath ~/serfd/page.sh").strip()
+    handlers = [f"member-failed={path}" for path in ("./page.sh", "/tmp/page.sh", in_home)]
+    machine.run("install ~/serfd/page.sh /tmp")
+    machine.write("/etc/serfd/more.toml", f"event_handlers = {[*handlers, 'user=>/srv/a']}")
     relative = "does not exist as /var/lib/serfd/page.sh"
     assert relative in machine.run("cd ~/serfd; serfd --check --config-dir /etc/serfd")
     machine.run("systemctl reload serfd")
-    machine.until("journalctl -u serfd | grep 'home/page.sh.*unit hides it'")
+    machine.until("journalctl -u serfd | grep 'tmp/page.sh.*unit hides it'")
+    machine.until(f"journalctl -u serfd | grep '{in_home}.*home directory that serfd cannot enter'")
+    assert "/root is closed to the user serfd" in machine.run("serfctl permissions")
     assert relative in machine.log()
     machine.until(
         "serfctl event write && serfctl deliveries | grep 'needed_permissions.*Read-only'"

@@ -8,7 +8,7 @@ from tests.systemd.machines import PROGRAMS, Machine
 
 pytestmark = pytest.mark.interop(*PROGRAMS)
 
-EXPOSURE = 15
+EXPOSURE = 16
 """What `systemd-analyze security` says of the unit, multiplied by 10; lower is safer."""
 JOIN_TWO = 'start_join = ["10.9.0.2"]\nprofile = "wan"\n'
 """With the profile `wan`, a restart on a slow machine is shorter than the detection of failures."""

@@ -32,7 +32,7 @@ _ELSEWHERE = re.compile("--user|-[HM].*|--(host|machine)(=.*)?")
 """systemctl's options that address another manager than this machine's system manager."""
 _NEED_NOTHING = frozenset((
     ":", "[", "[[", "}", "true", "false", "test", "exit", "set", "cd", "export", "read", "wait",
-    "fi", "for", "done", "echo", "printf", "sleep", "date", "hostname", "logger",
+    "fi", "for", "done", "echo", "printf", "sleep", "date", "logger",
 ))  # fmt: skip
 """Programs and words of the shell that work for any user, whatever their arguments are."""
 _INTERPRETER = re.compile(r"(python|perl|ruby|node|php)[\d.]*")
@@ -107,7 +107,7 @@ def _of_program(
                 f"{name} needs the engine's socket, which amounts to root: "
                 "let a unit run the command, and start that unit with systemctl"
             )
-        case _ if advice := restriction_of(program):
+        case _ if advice := restriction_of(program, words):
             yield Obstacle(advice)
         case _, [script, *_] if _INTERPRETER.fullmatch(name) and os.path.isabs(script):
             yield from (Unknown(program), Unknown(script))

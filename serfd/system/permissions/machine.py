@@ -92,6 +92,29 @@ class Machine(Struct, eq=False):
         granted = status.st_mode | (status.st_mode >> 3 if may_be_in_group else 0)
         return granted & needed != needed
 
+    def first_closed(self, path: str) -> str:
+        """Return the first directory of a path that serfd's user cannot enter; empty if none.
+
+        A directory with an access list counts as open.
+        """
+        account = self.account()
+        groups = os.getgrouplist(self.user, account.pw_gid) if account else []
+        for step in (*reversed(Path(path).parents), Path(path)):
+            try:
+                status = os.stat(self.at(str(step)))
+                has_access_list = "system.posix_acl_access" in os.listxattr(self.at(str(step)))
+            except OSError:
+                continue
+            if account and status.st_uid == account.pw_uid:
+                needed = stat.S_IXUSR
+            elif status.st_gid in groups:
+                needed = stat.S_IXGRP
+            else:
+                needed = stat.S_IXOTH
+            if stat.S_ISDIR(status.st_mode) and not (status.st_mode & needed or has_access_list):
+                return str(step)
+        return ""
+
     def has_group(self, name: str) -> bool:
         """Whether a group exists."""
         with suppress(KeyError):

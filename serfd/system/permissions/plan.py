@@ -34,8 +34,10 @@ DOCKER = Engine("/run/docker.sock")
 
 _OWN = (STATE_DIR, "/run/serfd")
 """The directories to which the unit lets serfd write already."""
-_HIDDEN = ("/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev", "/proc", "/sys")
+_HIDDEN = ("/tmp", "/var/tmp", "/dev", "/proc", "/sys")
 """The directories that serfd's systemd unit hides, or replaces with private ones."""
+_HOMES = ("/home", "/root", "/run/user")
+"""The users' own directories, which the unit keeps read-only. Most are closed to other users."""
 _SHARED = (
     "/", "/etc", "/etc/default", "/etc/serfd", "/opt", "/srv", "/usr", "/usr/local",
     "/usr/local/etc", "/var", "/var/cache", "/var/lib", "/var/log", "/var/spool", "/mnt",
@@ -121,6 +123,20 @@ def is_hidden(path: str) -> bool:
     return _is_within(path, _HIDDEN)
 
 
+def is_in_home(path: str) -> bool:
+    """Whether this absolute, normalized path is in a user's own directory."""
+    return _is_within(path, _HOMES)
+
+
+def why_out_of_reach(path: str, machine: Machine) -> str:
+    """Return what keeps the service from a normalized path; empty if nothing is known to."""
+    if is_hidden(path):
+        return f"the unit hides {path}"
+    if is_in_home(path) and (closed := machine.first_closed(path)):
+        return f"{closed} is closed to the user {machine.user}"
+    return ""
+
+
 def _why_rules_are_unread(machine: Machine) -> str:
     version = machine.polkit_without_rules()
     return version and (
@@ -145,6 +161,8 @@ def _for_path(
         to_own.insert(0, Path(os.path.dirname(path), is_directory=True))
     if is_hidden(path):
         return [Obstacle(f"the unit hides {path}: choose another place")], []
+    if is_in_home(path):
+        return [Obstacle(f"the unit keeps {path} read-only: choose another place")], []
     if _is_within(path, ("/run",)):
         return [Obstacle(f"{path} is gone after a reboot: choose a place in /run/serfd")], []
     if path in shared:
@@ -168,14 +186,14 @@ def _for_path(
 
 
 def _for_program(program: str, machine: Machine) -> list[Permission]:
-    """Return an obstacle if the unit hides a program, or the file that it is a link to."""
+    """Return an obstacle if the service cannot reach a program, or the file that it links to."""
     paths = [program]
     if os.path.isabs(program):
         with suppress(ConfigError):  # nothing is granted, so a user's link does no harm
             paths.append(machine.resolved(program))
     for path in paths:
-        if is_hidden(os.path.normpath(path)):
-            return [Obstacle(f"the unit hides {path}: choose another place")]
+        if why := why_out_of_reach(os.path.normpath(path), machine):
+            return [Obstacle(f"{why}: choose another place")]
     return []
 
 
@@ -184,8 +202,8 @@ def _for_engine(need: Engine, machine: Machine) -> list[Permission]:
     engine = Engine(machine.resolved(need.socket.replace("/var/run/", "/run/", 1)))
     if engine == PODMAN:
         return [engine]
-    if is_hidden(engine.socket):
-        return [Obstacle(f"the unit hides {engine.socket}: choose another place")]
+    if why := why_out_of_reach(engine.socket, machine):
+        return [Obstacle(f"{why}: choose another place")]
     status = machine.status(engine.socket)
     if status and status.st_gid and status.st_mode & stat.S_IWGRP:
         with suppress(KeyError):

@@ -1,6 +1,8 @@
-"""Common programs that need something which serfd's unit takes away, with the remedy."""
+"""Common programs that fail under serfd's unit, or give another answer there, with the remedy."""
 
+import os
 import re
+from collections.abc import Sequence
 
 ASK_SYSTEMD = "write `systemctl is-active UNIT` instead"
 _PACKAGED = re.compile(r"^((/usr)?/s?bin|/usr/lib(64)?(/nagios/plugins)?)/")
@@ -22,6 +24,14 @@ _ADVICE = {
         f"sees no other user's processes by default: {ASK_SYSTEMD}, "
         f"or {_add('ProtectProc=default')}"
     ),
+    ("findmnt", "mount"): (
+        "shows writable file systems as read-only under the unit: "
+        "let a unit of its own run the command, and start that unit with systemctl"
+    ),
+    ("hostname",): (
+        "keeps the name that the host had when serfd started: "
+        f"restart serfd after a change of name, or {_add('ProtectHostname=no')}"
+    ),
     ("lsof", "fuser"): (
         f"cannot see what other users' processes have open: {ASK_SYSTEMD}, or `ss` for a port"
     ),
@@ -37,9 +47,24 @@ _ADVICE = {
         "as with `curl smtp://127.0.0.1` (docs/operate/permissions.md has a script)"
     ),
 }
+_FILE_READERS = ("ls", "du", "find", "stat", "test", "[", "[[", "cat", "head", "tail", "grep")
+"""Programs whose answer depends on the files that their arguments name."""
+_ADVICE_ON_FILES = {
+    r"(/var)?/tmp(/.*)?": (
+        "sees serfd's own /tmp and /var/tmp: "
+        f"for the host's, {_add('PrivateTmp=no', 'ReadWritePaths=/tmp /var/tmp')}"
+    ),
+    r"/dev(/(sd|vd|xvd|nvme|mmcblk|md|dm-|disk|mapper).*)?": (
+        f"sees no disks in /dev: write `lsblk` instead, or {_add('PrivateDevices=no')}"
+    ),
+}
 
 
-def restriction_of(program: str) -> str:
-    """Return what keeps a program from working under the unit, and the remedy; empty if unknown."""
+def restriction_of(program: str, words: Sequence[str]) -> str:
+    """Return what the unit changes for a program with these arguments, and the remedy; or ""."""
     name = _PACKAGED.sub("", program)
+    if name in _FILE_READERS:
+        for paths, advice in _ADVICE_ON_FILES.items():
+            if any(re.fullmatch(paths, os.path.normpath(word)) for word in words):
+                return f"{name} {advice}"
     return next((f"{name} {advice}" for names, advice in _ADVICE.items() if name in names), "")

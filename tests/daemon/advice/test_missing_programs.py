@@ -110,10 +110,11 @@ def test_a_check_of_the_units_settings_looks_where_the_unit_will(tmp_path, monke
     assert warnings("cat", is_daemon=False, unit_dir=str(tmp_path)) == []
 
 
-def test_under_systemd_a_home_directory_is_said_to_be_hidden(monkeypatch):
-    assert "unit hides" not in warnings("/home/page.sh")[0]
+def test_under_systemd_a_temporary_directory_is_said_to_be_hidden(monkeypatch):
+    assert "unit hides" not in warnings("/var/tmp/no/page.sh")[0]
     monkeypatch.setenv("INVOCATION_ID", "1")
-    assert "unit hides" in warnings("/home/page.sh")[0]
+    assert "unit hides" in warnings("/var/tmp/no/page.sh")[0]
+    assert "does not exist" in warnings("/home/page.sh")[0]
     assert "unit hides" not in warnings("/no/page.sh")[0]
     assert "unit hides" not in warnings("./page.sh")[0]
 

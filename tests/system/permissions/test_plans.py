@@ -241,9 +241,23 @@ def test_the_command_shows_the_needs_of_a_directory_or_its_fault(site, capsys):
         'services.a.check.command = ["HOME/greet"]',
     ],
 )
-def test_a_program_in_a_home_directory_is_said_to_be_hidden(site, home, settings):
+def test_a_program_in_a_home_directory_is_out_of_reach_only_if_that_is_closed(site, home, settings):
     site.at("/etc/link").symlink_to(f"{home}/greet")
-    assert f"the unit hides {home}/greet" in site.shown(settings.replace("HOME", home))
+    site.at(home).mkdir(mode=0o750, parents=True)
+    settings = settings.replace("HOME", home)
+    assert f"but {home} is closed to the user {USER.pw_name}" in site.shown(settings)
+    os.chown(site.at(home), OTHER, USER.pw_gid)
+    assert site.shown(settings) == ""
+    os.chown(site.at(home), OTHER, OTHER)
+    site.at(home).chmod(0o711)
+    assert site.shown(settings) == ""
+
+
+def test_no_part_of_a_home_directory_is_given_to_serfd(site):
+    site.at("/root").mkdir()
+    settings = f'[plugins.hosts]\ntarget = "{Path("/root", "hosts")}"'
+    assert "read-only: choose another place" in site.shown(settings)
+    assert site.plan(settings).owned == []
 
 
 def test_other_programs_and_mere_arguments_are_not_said_to_be_hidden(site):
