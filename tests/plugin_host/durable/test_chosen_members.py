@@ -134,7 +134,8 @@ def test_with_once_an_event_for_one_member_runs_or_is_listed(op, monkeypatch, ho
     op.cluster.stop("n1") if how == "stop" else kill(op)
     op.slow.clear()
     send(op, mine, "missed")
-    send(op, envelope("deploy", ["n1", "n2"], None), "shared")
+    # Of the same name, it would supersede those that wait for n1.
+    send(op, envelope("purge", ["n1", "n2"], None), "shared")
     op.wait(20)
     if how == "reboot":
         monkeypatch.setattr(VirtualMachine, "boot", boot)

@@ -126,7 +126,7 @@ def test_a_member_that_stops_during_anothers_call_loses_nothing(cluster, desk):
     cluster.stop("n2")
     cluster.run(60)
     assert desk.tickets == ["deploy", "failed n2"]
-    assert "1 events are left to other members" in cluster.log
+    assert "1 waiting events are kept" in cluster.log
 
 
 def test_a_member_that_leaves_still_handles_what_no_other_would(desk):

@@ -19,6 +19,7 @@ def idle_members(record):
     """A member that can run a waiting event does not stand by while nobody is in a call.
 
     It may wait while it cannot trust its view, and for a minute if another postpones an event.
+    The time begins anew when a member ends, since that is awaited until it is declared failed.
     """
     calls = [it for it in record.calls if it.end is not End.POSTPONED]
     postponed = [it for it in record.calls if it.end is End.POSTPONED]
@@ -31,6 +32,8 @@ def idle_members(record):
             if not any(began <= since and now < ended for began, ended in waits):
                 continue
             if any(it.began <= now and since <= it.ended for it in calls):
+                continue
+            if any(since < other.ended <= now for other in record.lives):
                 continue
             if _is_able(life, since, now) and not _is_in_doubt(record, life, since, now):
                 yield f"{life} has stood by from {since:.0f} to {now:.0f}"

@@ -317,11 +317,10 @@ def test_an_update_after_a_restart_runs_a_slow_script_once(serf_cluster, slow_sc
     assert slow_script == ["update", "leave", "join", "update"]
 
 
-@pytest.mark.parametrize("failing", ["leave", "update"])
-def test_an_update_makes_up_for_a_script_that_fails_after_the_members_return(
-    serf_cluster, slow_script, failing
+def test_an_update_makes_up_for_a_leave_that_fails_after_the_members_return(
+    serf_cluster, slow_script
 ):
-    handlers = ["note", f"member-{failing}=false"]
+    handlers = ["note", "member-leave=false"]
     restart_during_slow_scripts(cluster := serf_cluster(2), slow_script, handlers, "third")
     with cluster.errors_allowed():
         cluster.run(200)

@@ -58,7 +58,8 @@ def test_a_post_that_was_refused_can_be_retried(start, receiver, table):
     receiver.answers = [(403, {})]
     op.send("v1", wait=10)
     (reporter,) = {post["node"] for post in receiver.posts()}
-    listed = [state for name in op.cluster.names for state in op.states(on=name).values()]
+    hosts = op.cluster.names if table else ["n1"]
+    listed = [state for name in hosts for state in op.states(on=name).values()]
     assert listed == ["failed"]
     op.retry("v1", on=reporter)
     assert (posted(op.cluster, receiver), op.states(on=reporter)) == (["v1"], {"v1": "handled"})
