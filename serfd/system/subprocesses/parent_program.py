@@ -9,6 +9,7 @@ kind, the number of the run, and a value.
 
 import _signal as signal  # type: ignore[import-not-found]
 import _socket as socket
+import _thread
 import errno
 import fcntl
 import marshal
@@ -43,6 +44,9 @@ OVERDUE: int = signal.SIGALRM
 
 _CLOCK_TOLERANCE = 0.1
 """Seconds by which a daemon's timer may be early."""
+_WRITE_WAIT = 1.0
+"""Seconds for which a write may hold up the scripts of a daemon."""
+_DISK_HANGS = "the disk does not answer"
 _FOR_DAEMON = {
     signal.SIGHUP,
     signal.SIGINT,
@@ -94,12 +98,53 @@ class _Script:
         self.is_cut_off = False
 
 
+class _Disk:
+    """Writes one file at a time in a thread, so that the parent can go on if the disk hangs."""
+
+    def __init__(self) -> None:
+        self._path = self._content = b""
+        self._failure: str | None = None
+        self._turn = _thread.allocate_lock()
+        """Is held from the request for a write until its end."""
+        self._request = _thread.allocate_lock()
+        """Is released to wake the thread."""
+        self._request.acquire()
+        _thread.start_new_thread(self._serve, ())
+
+    def write(self, path: bytes, content: bytes, *, may_give_up: bool) -> str | None:
+        """Overwrite a file; return the reason if that has failed, or has not ended in time."""
+        if not self._turn.acquire(blocking=not may_give_up):
+            return _DISK_HANGS
+        self._path, self._content = path, content
+        self._request.release()
+        if not self.wait(_WRITE_WAIT if may_give_up else -1):
+            return _DISK_HANGS
+        return self._failure
+
+    def wait(self, seconds: float = -1) -> bool:
+        """Return whether the last write has ended within that time; -1 means no limit."""
+        has_ended = self._turn.acquire(timeout=seconds)
+        if has_ended:
+            self._turn.release()
+        return has_ended
+
+    def _serve(self) -> None:
+        while self._request.acquire():
+            try:
+                _overwrite(self._path, self._content)
+                self._failure = None
+            except OSError as error:
+                self._failure = error.strerror
+            self._turn.release()
+
+
 class _Parent:
     def __init__(self) -> None:
         self._daemon_pid = os.getppid()
         self._daemon = socket.socket(fileno=sys.stdout.fileno())
         self._has_daemon = True
         self._scripts: dict[int, _Script] = {}
+        self._disk = _Disk()
         fcntl.fcntl(self._daemon, fcntl.F_SETOWN, os.getpid())
         fcntl.fcntl(self._daemon, fcntl.F_SETFL, os.O_ASYNC)  # a message brings SIGIO
 
@@ -115,6 +160,7 @@ class _Parent:
                 while pending := signal.sigtimedwait(AWAITED, 0):
                     self._take_signal(pending)
                 self._finish(ended)
+        self._disk.wait()
 
     def _take_signal(self, info: signal.struct_siginfo) -> None:
         if info.si_signo == signal.SIGIO:
@@ -186,10 +232,8 @@ class _Parent:
         ticks = _start_ticks(pid)
         self._reply(STARTED, number, (pid, ticks))
         # The daemon cannot write this file: the script may have killed it already.
-        try:
-            _overwrite(pid_file, pid_template % (pid, ticks))
-        except OSError as error:
-            self._reply(NO_PID_FILE, number, error.strerror)
+        if failure := self._write(pid_file, pid_template % (pid, ticks)):
+            self._reply(NO_PID_FILE, number, failure)
 
     def _finish(self, ended: os.waitid_result) -> None:
         """Store a script's status. Until it is reaped, a later daemon takes it for running."""
@@ -200,15 +244,17 @@ class _Parent:
         if script.is_cut_off:
             status = 128 + signal.SIGTERM  # a script that tidies up may well exit with 0
         elif not is_killed:
-            try:  # noqa: SIM105 - contextlib is not worth its memory
-                _overwrite(script.exit_file, b"%s %d\n" % (script.token, status))
-            except OSError:  # a later daemon lists the run as interrupted
-                pass
+            # If this fails, a later daemon lists the run as interrupted.
+            self._write(script.exit_file, b"%s %d\n" % (script.token, status))
         os.waitpid(ended.si_pid, 0)
         self._reply(ENDED, script.number, status)
 
+    def _write(self, path: bytes, content: bytes) -> str | None:
+        # A daemon learns all from the replies. Without one, only the files can tell.
+        return self._disk.write(path, content, may_give_up=self._has_daemon)
+
     def _reply(self, kind: str, number: int, value: int | str | tuple[int, int] | None) -> None:
-        try:  # noqa: SIM105
+        try:  # noqa: SIM105 - contextlib is not worth its memory
             self._daemon.send(marshal.dumps((kind, number, value)))
         except OSError:  # the daemon has gone
             pass

@@ -90,6 +90,19 @@ class Host:
         return int(self.run(self.file("#!/bin/sh\necho $PPID"))[1])
 
 
+class RememberedPidFiles(PidFiles):
+    """Has the last programs in memory, as a daemon does."""
+
+    def __init__(self):
+        self.programs = {}
+
+    def note_written(self, file, program):
+        self.programs[file] = program
+
+    def last(self, file):
+        return self.programs.get(file)
+
+
 @pytest.fixture
 def host(tmp_path, reactor, run_until, monkeypatch):
     monkeypatch.chdir(tmp_path)
@@ -241,6 +254,29 @@ def test_a_script_runs_even_if_its_files_cannot_be_written(host, caplog):
     (host.folder / "user.pid").symlink_to("no/such/folder")
     assert host.result(host.start("exit 3")).status == 3
     assert "user.pid, so its program may run twice: No such file" in caplog.text
+
+
+@pytest.mark.parametrize("name", ["user.pid", "user.exit"])
+def test_a_write_that_hangs_holds_up_no_script(host, name):
+    hanging = host.folder / name
+    other = host.start_waiting(lane="members")
+    pid_files = RememberedPidFiles()
+    os.mkfifo(hanging)  # opening it hangs until it has a reader
+    try:
+        assert host.result(host.start("exit 3", pid_files=pid_files)).status == 3
+        assert host.result(host.start("exit 4", pid_files=pid_files)).status == 4
+        host.let_go()
+        assert host.result(other).status == 0
+    finally:
+        reader = os.open(hanging, os.O_RDONLY | os.O_NONBLOCK)
+        hanging.unlink()
+        os.close(reader)
+
+    def stores_a_status():
+        status = host.result(host.start("exit 5")).status
+        return exits_in(host.folder).get("user") == status
+
+    until("the files are written again", stores_a_status)
 
 
 def test_a_script_that_is_cancelled_before_it_has_started_blocks_its_lane_and_is_ended(host):
