@@ -56,15 +56,28 @@ _secrets: dict[str, list[str]] = {}
 """The secrets by node name, since the testing kit runs several daemons in one process."""
 
 
+class HandlerText(str):
+    """A handler, or a piece of one without a sign of a secret. Only `logged_command` shows it."""
+
+
 def redacted(text: str) -> str:
     """Return `text` without the known secrets, and with only the scheme, host and port of URLs."""
     return URL.sub(_host_in_sentence, without_secrets(text))
 
 
+def logged_command(command: str) -> str:
+    """Return a handler's command line as `redacted` does, but with the words that tell it apart."""
+    return URL.sub(_host_in_sentence, _without_known(command, spared=(WholeSecret, HandlerText)))
+
+
 def without_secrets(text: str) -> str:
     """Return `text` without the known secrets, but with its URLs, which may be examples."""
+    return _without_known(text, spared=(WholeSecret,))
+
+
+def _without_known(text: str, spared: tuple[type[str], ...]) -> str:
     quoted = [secret for secrets in _secrets.values() for secret in secrets if secret in text]
-    found = {secret for secret in quoted if not isinstance(secret, WholeSecret)}
+    found = {secret for secret in quoted if not isinstance(secret, spared)}
     return without_whole(sorted(found, key=lambda known: (-len(known), known)), text)
 
 

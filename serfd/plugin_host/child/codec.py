@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from serfd.config.outside import OutsideText
 from serfd.config.outside_secrets import WholeSecret
+from serfd.config.redaction import HandlerText
 
 MESSAGE_MAX = 64 << 20
 """The most bytes of one message."""
@@ -46,6 +47,7 @@ _BUILT_IN: Mapping[type, _Form] = {
     date: _Form(lambda when: [when.isoformat()], date.fromisoformat),
     time: _Form(lambda when: [when.isoformat()], time.fromisoformat),
     OutsideText: _Form(lambda text: [str(text)], OutsideText),
+    HandlerText: _Form(lambda text: [str(text)], HandlerText),
     WholeSecret: _Form(lambda text: [str(text)], WholeSecret),
 }
 _SUBCLASSED: Mapping[type, Callable[[Any], object]] = {

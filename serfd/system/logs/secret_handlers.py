@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from serfd.base.bounded import BoundedMap
 from serfd.base.text import escape_line
 from serfd.config.outside_secrets import without_outside_secrets
-from serfd.config.redaction import FORMER_MAX, public_command, redacted
+from serfd.config.redaction import FORMER_MAX, logged_command, public_command, redacted
 
 
 class SecretHandlers:
@@ -27,7 +27,7 @@ class SecretHandlers:
         """Note those of the command lines that show a sign of a secret."""
         for command in commands:
             if public_command(command) != command:
-                logged = without_outside_secrets(redacted(command))
+                logged = without_outside_secrets(logged_command(command))
                 self._commands.renew(_quoted(logged), command)
 
     def secrets_changed(self) -> None:
