@@ -157,6 +157,23 @@ def test_it_runs_after_events_of_another_name_or_for_other_members(pair, name, c
     assert site.calls == ["n1:v0", "n1:v2", "n2:v1"]
 
 
+def test_a_job_that_is_sent_to_a_member_behind_a_partition_still_runs(cluster):
+    site = Site(cluster)
+    with cluster.simulation.partition(["n2", "n3"]):
+        cluster.run(60)
+        for version in b"v1", b"v2", b"v3":
+            name = envelope("deploy", ["n1", "n2"], None)
+            cluster.simulation.user_event("n3", name, version, coalesce=False)
+        cluster.run(20)
+        site.slow = {"backup"}  # meanwhile, n1 learns of those calls
+        site.send("backup", "n2", name="backup")
+        site.send("v4", "n2")
+    site.wait(120)
+    site.slow.clear()
+    site.wait(10)
+    assert site.calls == ["n2:v1", "n2:v2", "n2:v3", "n2:backup", "n2:v4"]
+
+
 def test_a_job_that_gossip_brings_late_to_a_living_member_still_runs(cluster):
     site = Site(cluster)
     site.send("v1", "n2", coalesce=True, wait=0)

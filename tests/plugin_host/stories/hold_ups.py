@@ -19,7 +19,7 @@ def idle_members(record):
     """A member that can run a waiting event does not stand by while nobody is in a call.
 
     It may wait while it cannot trust its view, and for a minute if another postpones an event.
-    The time begins anew when a member ends, since that is awaited until it is declared failed.
+    It also awaits a member that has ended, until that is declared failed.
     """
     calls = [it for it in record.calls if it.end is not End.POSTPONED]
     postponed = [it for it in record.calls if it.end is End.POSTPONED]
@@ -33,7 +33,7 @@ def idle_members(record):
                 continue
             if any(it.began <= now and since <= it.ended for it in calls):
                 continue
-            if any(since < other.ended <= now for other in record.lives):
+            if any(it.lists_the_dead for it in life.statuses if since <= it.at <= now):
                 continue
             if _is_able(life, since, now) and not _is_in_doubt(record, life, since, now):
                 yield f"{life} has stood by from {since:.0f} to {now:.0f}"

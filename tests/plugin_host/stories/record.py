@@ -72,6 +72,8 @@ class Status(NamedTuple):
     waiting: int
     lost: int
     may_be_cut_off: bool
+    lists_the_dead: bool = False
+    """Whether it still takes a member for alive whose daemon has ended."""
 
 
 @dataclass(eq=False)
