@@ -174,3 +174,14 @@ def test_a_member_that_the_sender_has_forgotten_is_no_success(agents):
         finish(first)
         first.restart()
         assert result_of(client)[0] == 3
+
+
+def test_a_member_that_was_down_at_the_send_is_no_success_once_it_is_forgotten(agents):
+    first, second = pair(agents)
+    stop(second, signal.SIGKILL)
+    all_see_exactly([first], {"n1": "alive", "n2": "failed"})
+    with waiting(first) as client:
+        stop(first, signal.SIGINT)
+        finish(first)
+        first.restart()
+        assert result_of(client)[0] == 3

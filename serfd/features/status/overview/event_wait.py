@@ -69,9 +69,10 @@ class EventWait:
         self._tally = self._new_tally(known=known if self._is_list_trusted else None)
 
     @property
-    def living_count(self) -> int:
-        """The number of living members that count for the event."""
-        return len(self._survey.attendance().living)
+    def member_count(self) -> int:
+        """The number of members that count for the event, even if they are down."""
+        attendance = self._survey.attendance()
+        return len(attendance.living | attendance.down | attendance.gone)
 
     async def send(self, payload: bytes, *, coalesce: bool) -> UserEvent:
         """Send the event, and return it with its Lamport time. Raises CommandError."""
@@ -110,7 +111,7 @@ class EventWait:
     def resume(self, ltime: int, payload: bytes, sent_at: float, counted: int) -> UserEvent | None:
         """Take over the wait for an event that an earlier daemon has sent at this wall-clock time.
 
-        `counted` is what `living_count` was then.
+        `counted` is what `member_count` was then.
         Return None if the restart has left no trace of it, since it would be awaited in vain.
         """
         event = opened(ltime, self._name, payload, coalesce=False)
