@@ -7,9 +7,9 @@ from contextlib import contextmanager
 import pytest
 
 from tests.end_to_end.processes import LIMIT, SERFCTL, agents, all_see_exactly, until
-from tests.interop.released_nodes import serfctl
+from tests.interop.released_nodes import serfctl, start_release
 
-__all__ = ["agents"]
+__all__ = ["agents", "start_release"]
 
 pytestmark = [pytest.mark.daemon, pytest.mark.slow]
 
@@ -185,3 +185,21 @@ def test_a_member_that_was_down_at_the_send_is_no_success_once_it_is_forgotten(a
         finish(first)
         first.restart()
         assert result_of(client)[0] == 3
+
+
+def test_a_daemon_that_has_not_identified_the_event_is_not_asked_again(
+    agents, start_release, tmp_path
+):
+    first = start_release("n1", config=HANDLER)
+    second = agents.start("serfd", "n2", config=HANDLER)
+    second.join(first)
+    all_see_exactly([first, second], {"n1": "alive", "n2": "alive"})
+    (tmp_path / "fail.n2").touch()
+    with waiting(first) as client:
+        until("n2 has failed", lambda: " failed " in serfctl(second, "deliveries").stdout)
+        stop(first)
+        (tmp_path / "fail.n2").unlink()
+        serfctl(second, "event upgrade v2")
+        finish(first)
+        first.restart()
+        assert result_of(client) == (2, "Not finished: the agent has stopped reporting")
