@@ -48,6 +48,8 @@ class PushPullMerger:
     sender: EventSender
     former_peers: frozenset[str]
     """The members that this node knew before its restart."""
+    is_meant_to_join: Callable[[], bool]
+    """Returns whether this node has seeds, and has not decided that it is the first member."""
     drop: Callable[[str, Address, WireError], None]
     """Counts and logs an invalid part of a state."""
     settled: Callable[[str], None]
@@ -100,7 +102,9 @@ class PushPullMerger:
             peer_time = min(remote.event_ltime, self.events.clock.time)
             is_peer_alone = len(remote.status_ltimes) == 1 and not remote.missing
             is_peer_new = is_peer_alone and self.former_peers.isdisjoint(remote.status_ltimes)
-            self.sender.state_merged(peer_time, is_peer_new=is_peer_new)
+            # What the first member has sent before a second one came is the cluster's past.
+            is_first = not (self.former_peers or self.is_meant_to_join())
+            self.sender.state_merged(peer_time, is_peer_new=is_peer_new and not is_first)
         return Listing(remote.status_ltimes, left)
 
     def _merge_clocks(

@@ -228,6 +228,7 @@ class SerfLayer:
             missing=self.missing,
             sender=self.event_sender,
             former_peers=frozenset() if self.snapshot is None else self.snapshot.former_peers,
+            is_meant_to_join=lambda: self.trust_rule.is_meant_to_join,
             drop=self.memberlist.symptoms.drop,
             settled=self.member_settled,
         )

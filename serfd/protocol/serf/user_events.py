@@ -485,7 +485,7 @@ class EventSender:
     def state_merged(self, peer_time: int, *, is_peer_new: bool) -> None:
         """Send again, or report, the events that nobody has heard and the peer will not take.
 
-        `is_peer_new`: as far as this node can tell, it has never met another member.
+        `is_peer_new`: this node has awaited a cluster, and the peer seems to have met nobody yet.
         """
         overtaken = self.unheard.state_merged(
             peer_time,

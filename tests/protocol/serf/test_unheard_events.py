@@ -108,6 +108,14 @@ def test_the_first_member_of_a_cluster_has_lost_nothing_when_the_second_comes():
     assert (site.lost, site.unheard.lost_unnamed) == ([], 0)
 
 
+def test_nor_has_one_that_has_found_only_itself_among_its_seeds():
+    site = new_host(0, size=1)
+    site.cluster.processes["n1"].node.layer.trust_rule.bootstrap()
+    site.send("n1", "alone")
+    site.meet()
+    assert site.lost == []
+
+
 def test_events_that_are_no_longer_kept_are_counted():
     site = new_host(3 * RING_SIZE)
     site.send("n1", *range(MANY))
