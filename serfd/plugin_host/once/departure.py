@@ -40,6 +40,9 @@ class Departure:
     """Returns the events that this member is still to begin."""
     _closes_at: float = inf
     """From this time on, no user event begins."""
+    _had_rivals: bool = False
+    """Whether another member had the plugin when this one went on to announce its leave. If that
+    one leaves too, it may still run the events, and nobody can ask it."""
 
     @property
     def has_begun(self) -> bool:
@@ -53,7 +56,9 @@ class Departure:
 
     def bars(self, event: MemberEvent | UserEvent) -> bool:
         """Return whether it is too late to begin an event, since the others may pass it."""
-        return self.has_closed and isinstance(event, UserEvent) and bool(self._rivals())
+        if not (self.has_closed and isinstance(event, UserEvent)):
+            return False
+        return self._had_rivals or bool(self._rivals())
 
     async def prepare(self, limit: float, *, outwaits_call: bool) -> None:
         """Wait for at most `limit` seconds; with `outwaits_call`, until the running call ends."""
@@ -68,6 +73,7 @@ class Departure:
                 break
             await deferLater(reactor, LOOK_AGAIN)
         self._closes_at = -inf
+        self._had_rivals = bool(self._rivals())
 
     def _rivals(self) -> set[str]:
         return self._peers.with_plugin(self._view.others())

@@ -131,3 +131,18 @@ def test_a_leave_that_another_plugin_delays_holds_no_event_back(cluster):
     site.send("v1")
     site.send("v2", wait=5)
     assert (site.calls[1:], has_left(cluster, "n2", seen_by="n1")) == (["n1:v1", "n1:v2"], False)
+
+
+def test_members_that_leave_together_run_no_event_twice(cluster):
+    site = Site(cluster)
+    site.slow = {"v1", "v2"}
+    site.send("v1")
+    site.send("v2")
+    leave(cluster, "n1")
+    leave(cluster, "n2")
+    site.wait(3)
+    site.slow.remove("v1")
+    site.wait(5)
+    site.slow.clear()
+    site.wait(5)
+    assert site.calls == ["n1:v1", "n1:v2"]
