@@ -269,10 +269,11 @@ class Record:
     def note_uncalled(self, event, life):
         """That is right on a member that leaves, or after another event of its name has worked.
 
-        In the second case, the event must have failed, or have been sent before the daemon's start.
+        In the second case, the event must have failed, or have waited for this chosen member.
         """
         has_failed = any(call.end is not End.WORKED for call in event.calls)
-        has_waited = life.earlier is not None and event.sent_at < life.began
+        is_chosen = event.choice != EVERYBODY
+        has_waited = is_chosen and life.earlier is not None and event.sent_at < life.began
         namesakes = (call for call in self.calls if call.event.name == event.name)
         is_superseded = (has_failed or has_waited) and any(call.has_worked for call in namesakes)
         if is_superseded or life.has_left:
