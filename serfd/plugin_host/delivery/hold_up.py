@@ -1,7 +1,7 @@
 """`HoldUp`: notices that a plugin has postponed one event for a long time.
 
 A hook that raises `RetryLater` gets its event again later, and all other events wait behind it.
-`Deliveries` reports each postponement here, and the plugin's statistics show `hook`.
+`Results` reports each postponement here, and the plugin's statistics show `hook`.
 """
 
 import logging

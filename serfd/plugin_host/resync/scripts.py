@@ -14,7 +14,7 @@ from serfd.plugin_host.resync.record import Place, place_of
 
 
 class Scripts(Struct, eq=False):
-    """Serves the plugin `script`, whose hooks only queue the work. Keys are those of `Resync`."""
+    """Serves the plugin `script`, whose work outlasts its hooks. Keys are those of `Resync`."""
 
     _current: Callable[[], Call | None]
     """Returns the call whose hook is running, if its event is followed."""
