@@ -8,11 +8,13 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from serfd.agent import mailbox
+from serfd.events import UserEvent
 from serfd.hooks import RetryLater, hookimpl
 from serfd.plugin_host.delivery import table
 from serfd.plugin_host.delivery.runner import PluginRunner
 from serfd.plugin_host.durable.store import DiskStore
 from serfd.plugin_host.durable.syncer import Syncer
+from serfd.protocol.serf.user_events import event_digest
 from tests.plugin_host.dead_letters.conftest import operate
 from tests.plugin_host.dead_letters.operating import notes, refusal
 from tests.plugin_host.slow_scripts import send, start
@@ -264,3 +266,11 @@ def test_a_copy_of_a_bundled_plugin_lists_no_early_event_that_never_had_a_handle
     op.cluster.restart("n1")
     op.wait(3)
     assert (op.states(), notes(op)) == ({}, [])
+
+
+def test_a_table_without_a_handler_says_so_for_an_event_that_the_snapshot_lacks(start):
+    op = start(handlers=["user:deploy=quick"])
+    host = op.cluster._hosts["n1"].daemon.host
+    digest = event_digest(UserEvent(7, "other", b"", coalesce=False))
+    assert [outcome.state for outcome in host.outcomes(digest, "other")] == ["none"]
+    assert [outcome.state for outcome in host.outcomes(digest, "deploy")] == ["waiting"]
