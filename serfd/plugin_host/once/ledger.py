@@ -32,6 +32,7 @@ from serfd.plugin_host.once.messages import (
     ItemQuestion,
     OnceAnswer,
     OnceQuestion,
+    Passed,
     Purpose,
     Refusal,
 )
@@ -79,6 +80,8 @@ class Poll(Struct):
     """Whether that member is not busy, but has older events."""
     is_superseded: bool = False
     """Whether the user event has failed on a member, and a newer one of its name was handled."""
+    passed: Passed = Passed.NO
+    """The most that an answer has said about later events that have passed the user event."""
     refusals: dict[str, Refusal] = {}
     """The members whose webhooks have sent the user event in vain."""
     is_calling: bool = False
@@ -237,6 +240,7 @@ class Ledger:
             if not entry.receipt and poll.purpose is Purpose.CLAIM:  # a check asks for no name
                 self._note_call(member, entry.caller.decode(errors="replace"))
                 poll.is_superseded |= entry.is_superseded
+                poll.passed = max(poll.passed, answer.passed)
                 if entry.refusal:
                     poll.refusals[member] = entry.refusal
             # If the item is about the answering member itself, that member also knows when it

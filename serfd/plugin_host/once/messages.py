@@ -58,6 +58,18 @@ class Refusal(IntEnum):
     """The receiver would refuse it from any member."""
 
 
+class Passed(IntEnum):
+    """What a member knows of later events that have passed a user event. Higher says more."""
+
+    NO = 0
+    UNSEEN = 1
+    """It has never got the event, and has begun a later one."""
+    LISTED = 2
+    """It has listed the event without a call, and a later one has begun since."""
+    TRIED = 3
+    """Its hook has tried the event in vain, and a later one has begun since."""
+
+
 class ItemQuestion(Struct, array_like=True):
     """One item, as the asking member has seen it."""
 
@@ -66,7 +78,8 @@ class ItemQuestion(Struct, array_like=True):
     last_call: _Number
     """The number of the last call about the subject for which the asker has a receipt."""
     age: _Seconds
-    """Seconds since the asker saw the change of a member; 0 for a user event."""
+    """Seconds since the asker saw the change of a member. For a user event that has waited for the
+    asker's return, seconds since the asker accepted it; 0 for any other."""
     is_stopping: bool = False
     """Whether the asker's plugin is stopping, so that no event can be left to it."""
     ltime: _LTime | None = None
@@ -124,6 +137,8 @@ class OnceAnswer(Struct, omit_defaults=True):
     # If true, a partition may be healing, so the asker also asks members that count as failed.
     is_from_failed: bool = False
     """Whether a member that was listed as failed has gossiped the user event in question."""
+    passed: Passed = Passed.NO
+    """Only for a claim of a user event with an `age`."""
 
 
 def hashed(*parts: str | bytes) -> bytes:

@@ -33,6 +33,7 @@ class OrderStory(Story):
         kept.lost_events,
         in_order.overlapping_calls,
         in_order.overtaken_events,
+        in_order.passed_events,
         in_order.replaced_events,
         silence.silent_waits,
         silence.unlisted_failures,

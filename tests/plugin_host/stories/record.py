@@ -7,6 +7,7 @@ from math import inf
 from typing import NamedTuple
 
 from serfd.client.envelopes import envelope
+from serfd.plugin_host.once.passing import REPLAY_TIME
 from tests.plugin_host.stories.machine import SLOW_LATENCY
 
 
@@ -270,13 +271,20 @@ class Record:
         """That is right on a member that leaves, or after another event of its name has worked.
 
         In the second case, the event must have failed, or have waited for this chosen member.
+        It is also right if a later event has begun while the member was away, and the event
+        has failed, or was stored without `durable`.
         """
         has_failed = any(call.end is not End.WORKED for call in event.calls)
         is_chosen = event.choice != EVERYBODY
         has_waited = is_chosen and life.earlier is not None and event.sent_at < life.began
         namesakes = (call for call in self.calls if call.event.name == event.name)
         is_superseded = (has_failed or has_waited) and any(call.has_worked for call in namesakes)
-        if is_superseded or life.has_left:
+        was_away = life.mailbox.get(event, inf) <= life.met_at + REPLAY_TIME
+        later = (call for call in self.calls if call.event.ltime >= event.ltime)
+        has_gone_on = any(it.event is not event and it.began > event.sent_at for it in later)
+        may_go_untried = life.had_before(event) and not self.setup.durable
+        is_passed = was_away and has_gone_on and (has_failed or may_go_untried)
+        if is_superseded or is_passed or life.has_left:
             self.superseded.setdefault((event, life.member), self.now())
 
     def waits(self, life):
