@@ -96,7 +96,9 @@ class MemberView:
         has_lasted = self._now() >= self._members_changed_at + may_act.ALONE_TIME
         # Just after a restart, this node has nobody to ask, although others may have handled its
         # stored events. So it waits until it sees a member, unless it would handle none of them.
-        if self._stored and (has_lasted or self.others() or not any(map(claims, self._stored))):
+        if self._stored and (
+            has_lasted or not self._awaits_others() or not any(map(claims, self._stored))
+        ):
             self._stored = []
         # A node that has left could never take back a false report, so time does not end its doubt.
         if self._agent.trust is Trust.LEFT:
@@ -105,6 +107,12 @@ class MemberView:
             return False
         doubt = may_act.doubt_about_outages(self._agent.outages.situation())
         return bool(self._stored or doubt)
+
+    def _awaits_others(self) -> bool:
+        """Return whether this node sees no member, but has seeds, or remembers some."""
+        if self.others():
+            return False
+        return self._agent.trust is not Trust.TRUSTED or bool(self._former or self._were_away)
 
     def _is_probably_old(self, item: Item) -> bool:
         """Return whether a member probably seems to join only because this node has just started.

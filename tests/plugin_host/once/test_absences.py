@@ -224,3 +224,38 @@ def test_a_new_event_that_equals_a_passed_one_runs_when_the_times_begin_anew(pai
     site.wait(40)
     assert "n2:stop" in site.calls
     assert PASSED not in pair.log
+
+
+def store_stop_behind_a_call(site):
+    site.slow = {"first"}
+    site.send("first", name="first")
+    site.send("stop", name="stop")
+    kill(site, "n1")
+    site.slow.clear()
+
+
+def test_a_member_that_has_always_been_alone_runs_its_stored_event_at_once(serf_cluster):
+    cluster = serf_cluster(1, hook_timeout="5m")
+    site = Site(cluster)
+    store_stop_behind_a_call(site)
+    killed_at = cluster.now
+    with cluster.errors_allowed():
+        cluster.restart("n1")
+    site.wait(1)
+    assert site.calls == ["n1:first", "n1:stop"]
+    assert cluster.now < killed_at + 10
+
+
+@pytest.mark.parametrize("has_snapshot", [True, False])
+def test_one_that_remembers_a_peer_waits_for_it_and_repeats_nothing(pair, has_snapshot):
+    site = Site(pair)
+    store_stop_behind_a_call(site)
+    site.wait(40)
+    if not has_snapshot:
+        pair.simulation.interpreter.snapshots["n1"].clear()
+    with pair.simulation.partition(["n1"]):
+        pair.simulation.after(20, pair.simulation.join, "n2", "n1")
+        pair.restart("n1")
+        site.wait(10)
+    site.wait(90)
+    assert site.calls == ["n1:first", "n2:first", "n2:stop"]
