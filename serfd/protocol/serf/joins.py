@@ -155,6 +155,13 @@ class Joins:
         return self.skips_history and not self.has_met
 
     @property
+    def takes_first_state(self) -> bool:
+        """Whether this node has met nobody, and will deliver the events in the first state."""
+        may_skip = self.skips_history or self._running_by_replay[False] > 0
+        has_former_peers = self.former_peers or self._replays_only_among
+        return not (self.has_met or may_skip or has_former_peers)
+
+    @property
     def ignores_gossip(self) -> bool:
         """Whether gossiped events and queries may be from before a restart."""
         return self.cannot_tell_past_yet and self.context.now < self._echoes_until

@@ -71,6 +71,7 @@ class PushPullMerger:
                 handled if self.events.clock.time > 1 else b"",
                 self.queries.handled.encoded() if self.queries.clock.time > 1 else b"",
                 self.missing.encoded(),
+                self.joins.takes_first_state,
             )
         )
 
@@ -104,7 +105,8 @@ class PushPullMerger:
             is_peer_new = is_peer_alone and self.former_peers.isdisjoint(remote.status_ltimes)
             # What the first member has sent before a second one came is the cluster's past.
             is_first = not (self.former_peers or self.is_meant_to_join())
-            self.sender.state_merged(peer_time, is_peer_new=is_peer_new and not is_first)
+            peer_skips_past = is_peer_new and not is_first and not remote.takes_past_events
+            self.sender.state_merged(peer_time, peer_skips_past=peer_skips_past)
         return Listing(remote.status_ltimes, left)
 
     def _merge_clocks(

@@ -67,12 +67,12 @@ class UnheardEvents:
             del self.lost[event]
 
     def state_merged(
-        self, peer_time: int, now: float, *, is_peer_new: bool, silent_since: float, room: int
+        self, peer_time: int, now: float, *, peer_skips_past: bool, silent_since: float, room: int
     ) -> Overtaken:
         """Judge the events since the last exchange by a peer's clock; at most `room` are resent.
 
         Only a too old event from before the first join is sent again. A member may have got any
-        other after all, or a newer event may have overtaken it. Even a new peer may replay events.
+        other after all, or a newer event may have overtaken it. Serf replays without saying so.
         """
         oldest_taken = peer_time - RING_SIZE
         unheard = [sent for sent in self._sent if sent.is_unheard(silent_since)]
@@ -86,7 +86,7 @@ class UnheardEvents:
                 to_resend.append(sent.event)
             else:
                 lost.append(sent.event)
-        if is_peer_new:
+        if peer_skips_past:
             recent = [sent for sent in unheard if sent.event.ltime >= oldest_taken]
             lost += [sent.event for sent in recent if sent.was_joining]
         lost_unnamed = self._displaced if lost or to_resend else 0

@@ -482,15 +482,16 @@ class EventSender:
             return f"event queue is full: {WAITING_MAX} events wait to be sent; try again later"
         return ""
 
-    def state_merged(self, peer_time: int, *, is_peer_new: bool) -> None:
+    def state_merged(self, peer_time: int, *, peer_skips_past: bool) -> None:
         """Send again, or report, the events that nobody has heard and the peer will not take.
 
-        `is_peer_new`: this node has awaited a cluster, and the peer seems to have met nobody yet.
+        `peer_skips_past`: this node has awaited a cluster. The peer seems to have met nobody yet,
+        and has not said that it replays.
         """
         overtaken = self.unheard.state_merged(
             peer_time,
             self.context.now,
-            is_peer_new=is_peer_new,
+            peer_skips_past=peer_skips_past,
             silent_since=self.contact.silent_since,
             room=WAITING_MAX - len(self._waiting),
         )

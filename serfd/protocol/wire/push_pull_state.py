@@ -59,6 +59,9 @@ class PushPullState(NamedTuple):
     missing: bytes = b""
     """The members that have failed or are rebooting (`serfd.protocol.wire.missing_messages`), in
     another such field."""
+    takes_past_events: bool = False
+    """Whether the sender has met nobody yet, and will deliver the events in the receiver's state.
+    It is such a field too."""
 
 
 def encode_state(state: PushPullState) -> bytes:
@@ -80,6 +83,7 @@ def encode_state(state: PushPullState) -> bytes:
             **({"Missing1": state.missing} if state.missing else {}),
             "QueryLTime": state.query_ltime,
             "StatusLTimes": state.status_ltimes,
+            **({"TakesPastEvents1": b"\x01"} if state.takes_past_events else {}),
         }
     )
 
@@ -110,7 +114,8 @@ def _decode_in_steps(body: bytes) -> Generator[None, None, PushPullState]:
     # The lists can be long, so they are read element by element, each with a limit.
     parts = split(body, what)
     clocks = singles(parts, (b"LTime", b"EventLTime", b"QueryLTime"), what)
-    extras = singles(parts, (b"HandledEvents1", b"HandledQueries1", b"Missing1"), what)
+    extra_keys = (b"HandledEvents1", b"HandledQueries1", b"Missing1", b"TakesPastEvents1")
+    extras = singles(parts, extra_keys, what)
     statuses: dict[str, int] = {}
     key = b"StatusLTimes"
     for name, ltime in scalar_pairs(parts.get(key, b""), what, limit=_MEMBERS_MAX):
@@ -134,6 +139,7 @@ def _decode_in_steps(body: bytes) -> Generator[None, None, PushPullState]:
         raw(extras, what, b"HandledEvents1"),
         raw(extras, what, b"HandledQueries1"),
         raw(extras, what, b"Missing1"),
+        bool(raw(extras, what, b"TakesPastEvents1")),
     )
 
 

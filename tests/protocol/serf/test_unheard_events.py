@@ -4,6 +4,7 @@ import pytest
 
 from serfd.config.settings import Config
 from serfd.events import UserEvent
+from serfd.protocol.serf.node import Node
 from serfd.protocol.serf.recent_ring import RING_SIZE
 from serfd.protocol.serf.unheard_events import RESEND_AGE_MAX
 from serfd.sim.cluster import Cluster
@@ -16,8 +17,8 @@ MANY = RING_SIZE + 20
 class Site:
     """n1 is the sender, and n0 a member of the cluster, which has `size` members without n1."""
 
-    def __init__(self, size=2, **settings):
-        self.cluster = Cluster(size, 1, first=1 - size)
+    def __init__(self, size=2, peer=None, **settings):
+        self.cluster = Cluster(size, 1, config=peer, first=1 - size)
         self.cluster.run(30)
         self.cluster.config = Config(**settings)
         self.cluster.start("n1")
@@ -30,8 +31,9 @@ class Site:
             self.cluster.user_event(name, "e" if name == "n1" else "tick", str(payload).encode())
         self.cluster.run(5)
 
-    def meet(self):
-        self.cluster.join("n1", "n0")
+    def meet(self, joiner="n1", seed="n0", *, replay=False):
+        address = self.cluster.processes[seed].address
+        self.cluster.command(joiner, Node.join, [address], replay=replay)
         self.cluster.run(40)
 
     def ran(self, name):
@@ -67,6 +69,22 @@ def test_it_runs_or_is_listed_if_the_peer_has_never_met_anybody(age, ran, lost):
     site.send("n1", "early")
     site.meet()
     assert (site.ran("n0"), site.lost) == (ran, lost)
+
+
+@pytest.mark.parametrize(("joiner", "seed"), [("n1", "n0"), ("n0", "n1")])
+@pytest.mark.parametrize("replays", [True, False])
+def test_it_is_not_listed_if_that_peer_replays(joiner, seed, replays):
+    site = Site(size=1, peer=Config(replay_on_join=replays), retry_join=("n0",))
+    site.send("n1", "early")
+    site.meet(joiner, seed, replay=replays)
+    assert (site.ran("n0"), site.lost) == ((["early"], []) if replays else ([], ["early"]))
+
+
+def test_it_is_listed_if_such_a_peer_is_told_to_join_without_a_replay():
+    site = Site(size=1, peer=Config(replay_on_join=True), retry_join=("n0",))
+    site.send("n1", "early")
+    site.meet("n0", "n1", replay=False)
+    assert (site.ran("n0"), site.lost) == ([], ["early"])
 
 
 def test_the_copies_keep_their_order():
