@@ -46,7 +46,8 @@ class TakenRow:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is not None:
+        # A coroutine that is collected after its daemon's end has no host left to tell.
+        if kind is not None and kind is not GeneratorExit:
             if issubclass(kind, RetryLater):
                 self.note_unposted()
             self._link.forget(self._row.key)
