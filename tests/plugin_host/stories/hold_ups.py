@@ -45,6 +45,8 @@ def hanging_members(record):
         for hung, call in pairwise(life.calls):
             if hung.end is not End.TIMED_OUT or call.event is hung.event:
                 continue
+            if call is not call.event.calls[0]:  # it yields each event only once
+                continue
             passed = [it for it in life.mailbox if hung.began < record.handled_at(it) <= call.began]
             if len(passed) >= YIELDS_MAX or life.loaded_at(call.began) > hung.began:
                 continue
