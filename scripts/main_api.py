@@ -3,8 +3,8 @@
 All else that is public goes to the page for advanced use, under its subject in api_subjects.py.
 """
 
-HOOKS = """first_tags start stop member_join member_leave member_failed member_update
-    service_changed user_event events_lost query"""
+HOOKS = """first_tags start stop member_join member_leave member_failed member_down member_up
+    member_update service_changed user_event events_lost query"""
 
 NAMES = {
     "keep_in_step": "",

@@ -21,14 +21,16 @@ LATIN_1 = b"b\xfcro".decode(errors="surrogateescape")
 
 
 @pytest.mark.parametrize("size", [2, 3])
-def test_one_member_posts_a_failure(serf_cluster, monkeypatch, size):
+def test_one_member_posts_a_crash_and_the_return(serf_cluster, monkeypatch, size):
     posts = []
     monkeypatch.setattr(chat, "post", lambda url, text: posts.append(text))
     cluster = serf_cluster(size)
     cluster.load(chat, on=cluster.names, url="unused", once=True)
     cluster.fail("n2")
-    cluster.run(120)
-    assert posts == ["n2 (10.0.0.2): failed"]
+    cluster.run(20)
+    cluster.restart("n2")
+    cluster.run(20)
+    assert posts == ["n2 (10.0.0.2) is down", "n2 is back"]
 
 
 def test_a_name_in_the_chat_notifies_nobody(monkeypatch):

@@ -34,23 +34,6 @@ def test_their_own_tests_pass_outside_the_project(tmp_path):
     assert done.returncode == 0, done.stdout
 
 
-def test_the_hook_for_the_chat_says_once_that_a_host_is_back(serf_cluster, tmp_path):
-    [hook] = (block.text for block in blocks("concepts/once.md") if block.language == "python")
-    post = (
-        "def post(url, text):\n    with open(url, 'a') as chat:\n        print(text, file=chat)\n"
-    )
-    plugin = tmp_path / "chat.py"
-    plugin.write_text((DOCS / "examples/chat.py").read_text() + hook + post)
-    posts = tmp_path / "posts"
-    cluster = serf_cluster(3)
-    cluster.load(plugin, on=cluster.names, url=str(posts), once=True)
-    cluster.fail("n3")
-    cluster.run(60)
-    cluster.restart("n3")
-    cluster.run(120)
-    assert posts.read_text() == f"n3 ({cluster.member('n3').ip}): failed\nn3 is back\n"
-
-
 def test_each_user_event_hook_of_the_manual_declines_other_events():
     pages = [str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md")]
     hooks = [

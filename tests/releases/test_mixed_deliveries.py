@@ -75,6 +75,42 @@ def test_an_older_member_does_not_repeat_an_event_that_another_has_skipped(
     assert later in (["rollback on n1"], ["rollback on n2"])
 
 
+def test_a_failing_page_beside_an_older_member_can_be_skipped_and_harms_no_rollback(
+    agents, start_release, tmp_path
+):
+    def config(name, handler):
+        table = {"plugin": "script", "once": True, "handlers": [handler]}
+        return {"state_dir": str(tmp_path / name), "plugins": {"deployer": table}}
+
+    pages = tmp_path / "pages"
+    pager = f"member-down,member-up=cut -f1 >> {pages}; exit 1"
+    old = start_release("n1", config=config("n1", "true"))
+    new = agents.start("serfd", "n2", config=config("n2", pager))
+    victims = [agents.start("serfd", name) for name in ("n3", "n4")]
+    for each in new, *victims:
+        each.join(old)
+    all_see_exactly([old, new], dict.fromkeys(["n1", "n2", "n3", "n4"], "alive"))
+    for each in victims:
+        each.kill()
+
+    def failed():
+        listing = json.loads(serfctl(new, "deliveries -format=json deployer").stdout)
+        return [row["id"] for row in listing["deliveries"] if row["state"] == "failed"]
+
+    first, _ = until("both pages have failed", lambda: len(ids := failed()) == 2 and ids)
+    skipped = serfctl(new, f"deliveries -skip={first} deployer")
+    assert skipped.returncode == 0, skipped.stdout + skipped.stderr
+    assert "not answered ('n1'" not in skipped.stdout
+    assert set(pages.read_text().split()) == {"n3", "n4"}
+    new.kill()
+    earlier_log = new.log()
+    rolled_back = start_release("n2", config=config("n2", "member-failed=true"))
+    for each in old, rolled_back:
+        assert "format" not in status_of(each)
+        assert "member-down" not in serfctl(each, "deliveries").stdout
+        assert "ERR" not in each.log().removeprefix(earlier_log)
+
+
 def test_what_an_older_member_cannot_tell_of_the_past_does_not_pass_for_complete(
     agents, start_release, tmp_path
 ):

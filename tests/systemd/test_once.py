@@ -23,7 +23,7 @@ def test_one_killed_host_opens_one_ticket(one: Machine, two: Machine, three: Mac
     one.cut_power()
     try:
         for machine in (two, three):
-            machine.until("journalctl -u serfd | grep 'ticket: member_failed.*was handled by'")
+            machine.until("journalctl -u serfd | grep 'ticket: member_down.*was handled by'")
         tickets = [machine.run(f"cat {TICKETS} 2>/dev/null || true") for machine in (two, three)]
     finally:
         one.power_on()

@@ -75,18 +75,18 @@ def the_script_runs_when_a_member_fails(machine: Machine) -> None:
     machine.run("systemd-run --unit web2 serfd --config ~/serfd/web2.toml")
     machine.until("serfctl members | grep 'web2.*alive'")
     machine.run("systemctl kill --signal=KILL web2")
-    machine.until("grep -x web2 /var/lib/serfd/paged.txt")
+    machine.until("grep -x web2 /var/lib/serfd/failed.txt")
 
 
 def common_mistakes_get_their_remedy(machine: Machine) -> None:
-    in_home = machine.run("realpath ~/serfd/page.sh").strip()
-    handlers = [f"member-failed={path}" for path in ("./page.sh", "/tmp/page.sh", in_home)]
-    machine.run("install ~/serfd/page.sh /tmp")
+    in_home = machine.run("realpath ~/serfd/note.sh").strip()
+    handlers = [f"member-failed={path}" for path in ("./note.sh", "/tmp/note.sh", in_home)]
+    machine.run("install ~/serfd/note.sh /tmp")
     machine.write("/etc/serfd/more.toml", f"event_handlers = {[*handlers, 'user=>/srv/a']}")
-    relative = "does not exist as /var/lib/serfd/page.sh"
+    relative = "does not exist as /var/lib/serfd/note.sh"
     assert relative in machine.run("cd ~/serfd; serfd --check --config-dir /etc/serfd")
     machine.run("systemctl reload serfd")
-    machine.until("journalctl -u serfd | grep 'tmp/page.sh.*unit hides it'")
+    machine.until("journalctl -u serfd | grep 'tmp/note.sh.*unit hides it'")
     machine.until(f"journalctl -u serfd | grep '{in_home}.*home directory that serfd cannot enter'")
     assert "/root is closed to the user serfd" in machine.run("serfctl permissions")
     assert relative in machine.log()

@@ -98,7 +98,6 @@ def test_the_recipes_work_as_printed(hosts: list[Machine]) -> None:
     count = "cat /var/lib/serfd/deploys.log 2> /dev/null | grep -c v1.3 || true"
     until_is("the deploys", lambda: sum(int(host.run(count)) for host in hosts), 1)
 
-    first.run("rm -f /srv/posts")  # a slow restart for the YAML recipe counts as a failure
     second.cut_power()
     for host in first, *others:
         host.until(f"{STATUS} | grep 'host2|failed'")
@@ -112,4 +111,6 @@ def test_the_recipes_work_as_printed(hosts: list[Machine]) -> None:
         host.until(f"{STATUS} | grep 'host2|alive'")
         host.until(f"{NOBODY} grep host2 /var/lib/inventory/members.yaml")
     first.until("serfctl status -all -strict")
-    assert first.run("cat /srv/posts") == '{"text": "host2 (10.9.0.2): failed"}'
+    first.until("grep back /srv/posts")
+    posts = '{"text": "host2 (10.9.0.2) is down"}{"text": "host2 is back"}'
+    assert first.run("cat /srv/posts") == posts

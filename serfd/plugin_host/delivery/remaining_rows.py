@@ -6,6 +6,7 @@ without a place to store them are they lost.
 
 import logging
 
+from serfd.events import is_notice
 from serfd.plugin_host.delivery.context import DeliveryContext
 from serfd.plugin_host.delivery.keeping import has_stand_ins
 from serfd.plugin_host.delivery.option import Option
@@ -20,6 +21,7 @@ log = logging.getLogger("serfd.hooks.runner")
 def close_remaining_rows(context: DeliveryContext, option: Option) -> None:
     """Close all open rows."""
     table = context.table
+    table.drop([row for row in table.open.values() if is_notice(row.event)])  # they are made again
     if context.is_removed and not context.plugin.durable:
         _list_for_removal(context, option)
     leave_stored(context)

@@ -10,7 +10,7 @@ from collections.abc import Set
 from math import inf
 from typing import NamedTuple
 
-from serfd.events import MemberEvent, ServiceEvent, UserEvent
+from serfd.events import MemberEvent, ServiceEvent, UserEvent, is_notice
 
 
 class Queue(NamedTuple):
@@ -83,6 +83,8 @@ def filters_for(event: object) -> Set[str]:
     match event:
         case UserEvent():
             return {f"user:{event.name}", "user", "user:", "*"}
+        case MemberEvent() if is_notice(event):  # handlers for `*` were written for Serf's events
+            return {event.name}
         case MemberEvent():
             return {event.name, "*"}
         case ServiceEvent():

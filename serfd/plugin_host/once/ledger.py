@@ -19,7 +19,7 @@ from msgspec import Struct, structs
 
 from serfd.agent.outages.rules import MEETING_TIME
 from serfd.base.bounded import BoundedMap
-from serfd.events import Member, MemberEvent, MemberEventKind, UserEvent
+from serfd.events import NOTICES, Member, MemberEvent, MemberEventKind, UserEvent
 from serfd.plugin_host.once import turns
 from serfd.plugin_host.once.change_history import ChangeHistory, Item, digest_of, user_item
 from serfd.plugin_host.once.messages import (
@@ -197,6 +197,7 @@ class Ledger:
                 name=item.name,
                 is_replaceable=item.is_replaceable,
                 up_for=max(0.0, now - self._started_at) if item.is_chosen else None,
+                is_skip=item.is_skip,
             )
             for item in items
         ]
@@ -252,6 +253,7 @@ class Ledger:
             elif now - answer.member_for < self._started_at - MEETING_TIME:
                 item.is_probably_old = False  # it has met all before this node's start
             if entry.receipt:
+                item.is_skip = entry.refusal is Refusal.BY_OPERATOR
                 self._settle(item, entry.receipt, entry.caller)
                 # The receipt is that of a newer event, which has replaced this one.
                 if entry.is_superseded:
@@ -279,12 +281,21 @@ class Ledger:
         """
         for item in items:
             number = max(poll.last_call, self._last_call(item.subject), int(date * 1000)) + 1
+            item.is_skip = False
             self._settle(item, min(number, NUMBER_MAX), as_bytes(self._own_name))
 
     def skip(self, event: UserEvent) -> None:
         """Give a user event a receipt without a call, unless it has one."""
         if self.receipt_of(event) is None:
             self._settle(user_item(event), SKIPPED, as_bytes(self._own_name))
+
+    def skip_notice(self, notice: MemberEvent, now: float, date: float) -> None:
+        """Give a notice receipts without a call. They are numbered as calls, to stay in order."""
+        poll = self.begin(Purpose.DONE, notice, now)
+        skipped = poll.open_items
+        self.called(poll, skipped, date)
+        for item in skipped:
+            item.is_skip = True
 
     def receipt_of(self, event: object) -> Item | None:
         """Return a user event's last receipt. A call that has outlasted a skip comes after it."""
@@ -304,9 +315,10 @@ class Ledger:
         current = self.history.latest.get(late.subject)
         if current is None or current.call is None or current.digest == late.digest:
             return None
+        if current.kind is None or current.kind in NOTICES:  # `Notices` corrects these
+            return None
         # n1's slow call reports n3 as failed after n2 has reported its return. The last word is now
         # wrong, so the join must be delivered again.
-        assert current.kind is not None
         assert current.member is not None
         # A copy, because `ChangeHistory` tells changes apart by the identity of their `Member`.
         member = structs.replace(current.member)
@@ -340,6 +352,8 @@ class Ledger:
             if receipt := self._receipt_for(asked, now) or self.replacements.receipt_for(asked):
                 entry.receipt = _call_number(receipt)
                 entry.caller = receipt.caller
+                if receipt.is_skip:
+                    entry.refusal = Refusal.BY_OPERATOR
                 if question.purpose is Purpose.CHECK:
                     entry.is_superseded = self.replacements.is_borrowed(receipt)
             elif theirs := turns.find(asked, own.for_others):
@@ -384,13 +398,17 @@ class Ledger:
         seen_by = now - done.age + GOSSIP_LAG
         is_user_event = done.subject == done.digest
         items = chain(self._own_claim.items, () if is_user_event else waiting)
-        open_items = (item for item in items if item.call is None)
+        open_items = (item for item in items if item.call is None and not _is_withdrawn(item))
         # This node's oldest open item about the subject, and the subject's present state.
         own = next((item for item in open_items if item.subject == done.subject), None)
         current = self.history.latest.get(done.subject)
         if is_user_event:  # it may not have arrived here yet
             told = Item(done.subject, done.digest, ltime=done.ltime, name=done.name)
             self._settle(own or told, number, name)
+        elif own is not None and own.digest == done.digest and own.kind in NOTICES:
+            # Whenever the caller saw the change, the last word is now the right one.
+            own.is_skip = done.is_skip
+            self._settle(own, number, name)
         elif own is not None and own.digest == done.digest and own.seen_at <= seen_by:
             # The usual case: n1 has reported the failure of n3 that waits here too.
             self._settle(own, number, name)
@@ -580,6 +598,11 @@ class Ledger:
 def _lane(item: Item | ItemQuestion) -> bytes:
     """Return what the calls that exclude each other share: a subject, or being a user event."""
     return b"" if item.subject == item.digest else item.subject
+
+
+def _is_withdrawn(item: Item) -> bool:
+    """Whether an item is a notice that is no longer true, and so must not use up a receipt."""
+    return item.kind in NOTICES and item.ended_at < inf
 
 
 def _call_number(receipt: Item) -> int:

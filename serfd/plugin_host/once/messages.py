@@ -48,7 +48,7 @@ class Purpose(IntEnum):
 
 
 class Refusal(IntEnum):
-    """How a webhook's receiver has treated the post of a user event from one member."""
+    """How a webhook's receiver has treated one member's post, or an operator a notice."""
 
     NONE = 0
     TRYING = 1
@@ -56,6 +56,8 @@ class Refusal(IntEnum):
     GIVEN_UP = 2
     FINAL = 3
     """The receiver would refuse it from any member."""
+    BY_OPERATOR = 4
+    """The receipt is that of a skipped notice. An answer has no room for a field that says so."""
 
 
 class Passed(IntEnum):
@@ -91,6 +93,8 @@ class ItemQuestion(Struct, array_like=True):
     disk since. The receipt of a newer event of the same name then counts for it too."""
     up_for: _Seconds | None = None
     """For an event for chosen members, the seconds since the asker began to answer questions."""
+    is_skip: bool = False
+    """Whether the receipt that `DONE` brings is that of a skipped notice."""
 
 
 class OnceQuestion(Struct):
@@ -125,7 +129,7 @@ class ItemAnswer(Struct, array_like=True):
     is_superseded: bool = False
     """For a user event, whether a newer one of its name has been handled instead."""
     refusal: Refusal = Refusal.NONE
-    """How the user event has fared with the answering member's webhook."""
+    """How the user event has fared with the answering member's webhook, or `BY_OPERATOR`."""
 
 
 class OnceAnswer(Struct, omit_defaults=True):

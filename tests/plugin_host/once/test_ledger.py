@@ -241,9 +241,10 @@ def test_the_hashes_are_those_of_the_specification(n1):
 
 
 def test_the_messages_are_those_of_the_specification_and_may_grow():
-    item = [HASH, HASH, 7, 1.5, True, 17, HASH, False, 2.5, "later"]
+    item = [HASH, HASH, 7, 1.5, True, 17, HASH, False, 2.5, True, "later"]
     question = {"purpose": 1, "items": [item, item[:4]], "failures": 2, "later": 0}
     first = ItemQuestion(HASH, HASH, 7, 1.5, is_stopping=True, ltime=17, name=HASH, up_for=2.5)
+    first.is_skip = True
     second = ItemQuestion(HASH, HASH, last_call=7, age=1.5)
     assert unpack(msgpack.packb(question), OnceQuestion) == OnceQuestion(
         Purpose.CHECK, [first, second], 2
