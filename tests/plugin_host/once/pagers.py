@@ -90,8 +90,8 @@ class Site:
         self.cluster.run(2)
         self.cluster.fail(name)
 
-    def rows(self, on):
-        return rpc_commands.deliveries(self._session(on), "pager")["Deliveries"]
+    def rows(self, on, *, since=0):
+        return rpc_commands.deliveries(self._session(on), "pager", since * 10**9)["Deliveries"]
 
     def listed(self, on):
         """Return the rows of `serfctl deliveries` in short."""

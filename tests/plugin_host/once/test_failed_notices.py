@@ -194,6 +194,20 @@ def test_a_retry_need_not_wait_for_the_next_repeat(start, form):
     assert site.after(400) == DOWN_UP
 
 
+@pytest.mark.parametrize(("action", "state"), [("retry", "handled"), ("skip", "skipped")])
+def test_the_results_name_the_member_that_has_ended_a_failed_page(start, action, state):
+    site = failing(start(3, "script"), "n3", seconds=400)
+    site.mend_api()
+    site.change(action, "n3", on="n2")
+    site.after(5)
+    for name in "n1", "n2":
+        for _ in "before", "after":
+            (row,) = site.rows(name, since=3600)
+            assert (row["state"], row["by"]) == (state, "n2")
+            assert row["attempts"] == site.callers.count(name)
+            site.cluster.restart(name)
+
+
 def test_a_reload_that_removes_the_handler_ends_the_repeats(start):
     site = failing(start(3, "script"), "n3", seconds=100)
     site.cluster.reload("pager", on=site.cluster.names, once=True, handlers=["user=log"])
