@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.base.bounded import BoundedMap
 from serfd.events import LIVING, Member, MemberEventKind
-from serfd.plugin_host.once.change_history import Item, restored_notice
+from serfd.plugin_host.once.change_history import Item, outage_subject, restored_notice
 from serfd.plugin_host.once.ledger import Ledger
 from serfd.plugin_host.once.messages import NO_CALL, NUMBER_MAX
 from serfd.protocol.serf.missing import MISSING_MAX
@@ -51,6 +51,7 @@ class LastWords:
     def __init__(self, agent: Agent, plugin: str, state_dir: Path | None, ledger: Ledger) -> None:
         """Give the ledger the receipts that an earlier daemon has stored."""
         self._agent = agent
+        self._ledger = ledger
         self._words: BoundedMap[str, Word] = BoundedMap(WORDS_MAX)
         path = None if state_dir is None else state_dir / FOLDER / f"{plugin}.json"
         self._file = agent.state_file(path, lambda: list(self._words.values()))
@@ -73,6 +74,8 @@ class LastWords:
             if name in down:
                 if word.kind == _DOWN.value:
                     del down[name]
+                    # However long the outage lasts, a new member must learn that it was told.
+                    self._ledger.keep_receipts(outage_subject(name))
                 continue
             member = None if word.kind == _UP.value else agent.member(name)
             if member is not None and member.status in LIVING:

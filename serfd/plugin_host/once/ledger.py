@@ -307,6 +307,11 @@ class Ledger:
         for receipt in receipts:
             self._settle(receipt, _call_number(receipt), receipt.caller)
 
+    def keep_receipts(self, subject: bytes) -> None:
+        """Make the receipts of a subject the last to be forgotten."""
+        if receipts := self._receipts.get(subject):
+            self._receipts.renew(subject, receipts)
+
     def correction(self, late: Item, now: float) -> MemberEvent | None:
         """Return a member's present state as a new event, if the call for `late` has belied it.
 
