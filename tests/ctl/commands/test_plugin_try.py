@@ -13,6 +13,12 @@ class Settings(Struct):
 @hookimpl
 def member_leave(members, settings): print(settings.url, settings.retries + 1, members[0].tags)
 """
+PAGER = """
+@hookimpl
+def member_down(members): print("down", members[0].name)
+@hookimpl
+def member_up(members): print("up", members[0].name)
+"""
 
 
 @pytest.fixture
@@ -39,6 +45,7 @@ def test_it_prints_each_call_and_then_what_the_plugin_logs_and_prints(tried):
     expected = ["side effects are real", "member_join('n3')", "plugins.probe: hi n3"]
     expected += ["member_leave('n3')", "root: bye", "member_failed('n4')", "\nfailed\n"]
     assert sorted(expected, key=done.stdout.index) == expected
+    assert "n4 stays away" not in done.stdout
 
 
 @pytest.mark.slow
@@ -107,6 +114,27 @@ def test_tags_that_are_too_long_are_refused_in_one_line(tried):
         1,
         "Encoded length of tags exceeds limit of 512 bytes\n",
     )
+
+
+@pytest.mark.slow
+def test_a_pager_is_told_that_a_host_is_down_and_that_it_is_back(tried):
+    done = tried(PAGER, "-set", "once=true")
+    assert (done.returncode, done.stderr, "Not tried" in done.stdout) == (0, "", False)
+    lines = [line for line in done.stdout.splitlines() if "n4" in line and "[" not in line]
+    assert lines[1:] == [
+        "==> n4 fails",
+        "==> n4 stays away",
+        "down n4",
+        "==> n4 returns",
+        "==> n4 stays",
+        "up n4",
+    ]
+
+
+@pytest.mark.slow
+def test_a_pager_without_once_is_refused(tried):
+    done = tried(PAGER)
+    assert (done.returncode, "member_down needs once = true" in done.stderr) == (1, True)
 
 
 @pytest.mark.slow
