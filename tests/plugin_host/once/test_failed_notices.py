@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from serfd.client.envelopes import envelope
+from serfd.hooks import RetryLater
 from serfd.plugin_host.once import change_history
 from tests.plugin_host.once.pagers import DOWN_UP, start
 
@@ -206,6 +207,27 @@ def test_the_results_name_the_member_that_has_ended_a_failed_page(start, action,
             assert (row["state"], row["by"]) == (state, "n2")
             assert row["attempts"] == site.callers.count(name)
             site.cluster.restart(name)
+
+
+@pytest.mark.parametrize("end", ["return", "skip"])
+def test_a_postponed_page_that_has_ended_holds_up_no_other(start, end):
+    def postpone_n3(caller, hosts):
+        if hosts == ["n3"]:
+            raise RetryLater(3600)
+
+    site = start(4, None)
+    site.load(on=["n1", "n2"], kinds=["down"])
+    site.refuses = postpone_n3
+    site.crash("n3")
+    site.after(60)
+    assert sorted(site.callers) == ["n1", "n2"]
+    if end == "return":
+        site.cluster.simulation.restart("n3")
+    else:
+        site.change("skip", "n3", on="n1")
+    site.after(10)
+    site.crash("n1")
+    assert site.after(40) == ["down n1"]
 
 
 def test_a_reload_that_removes_the_handler_ends_the_repeats(start):
