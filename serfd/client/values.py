@@ -142,6 +142,11 @@ class UserEvent(Value):
         """Its Lamport time: an event that was sent because of another one has a higher time."""
         self.coalesce = bool(fields.get("Coalesce"))
 
+    @property
+    def text(self) -> str:
+        """The payload as a string. Bytes that are not valid UTF-8 become surrogates."""
+        return self.payload.decode(errors="surrogateescape")
+
 
 class Query(Value):
     """Somebody asks the cluster; `respond` of the same client answers."""
@@ -156,6 +161,11 @@ class Query(Value):
         self.number: int = fields["ID"]
         """Its ID on the connection that announced it."""
         self.connection = connection
+
+    @property
+    def text(self) -> str:
+        """The payload as a string. Bytes that are not valid UTF-8 become surrogates."""
+        return self.payload.decode(errors="surrogateescape")
 
 
 class Reconnected(Value):
@@ -194,6 +204,11 @@ class Answer(Value):
         self.payload = _bytes(fields.get("Payload"))
         self.is_ack = fields["Type"] == "ack"
         """The member has only received the query; its answer may follow."""
+
+    @property
+    def text(self) -> str:
+        """The payload as a string. Bytes that are not valid UTF-8 become surrogates."""
+        return self.payload.decode(errors="surrogateescape")
 
 
 class Keys(Value):
