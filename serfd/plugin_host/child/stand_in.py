@@ -8,6 +8,7 @@ from typing import Any
 
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.plugin_host.api.specs import hookimpl
+from serfd.plugin_host.child.built import Built
 from serfd.plugin_host.child.supervisor import Child
 from serfd.plugin_host.loading.building import LoadedPlugin
 from serfd.plugin_host.loading.hooks import hooks_of
@@ -18,13 +19,14 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
 
     The process ends here if the plugin only declares permissions.
     """
-    built = await child.build(blocking=blocking)
+    built: Built = await child.build(blocking=blocking)
     # What the plugin has declared in the child is copied to its agent in the daemon.
-    options, warnings, agent.service_rules, agent.reads, keeps_in_step, is_needed = built
-    if not is_needed:
+    agent.service_rules = built.service_rules
+    agent.reads = built.reads
+    if not built.needs_process:
         child.discard()
     found = child.found
-    stubs = _HookStubs(options)
+    stubs = _HookStubs(built.hook_options)
     return LoadedPlugin(
         name=found.name,
         source=found.source,
@@ -38,10 +40,11 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
         plugin=stubs,
         hooks=hooks_of(stubs, found.name),
         module=None,
-        warnings=warnings,
+        warnings=built.warnings,
         is_bundled=found.is_bundled,
-        child=child if is_needed else None,
-        keeps_in_step=keeps_in_step,
+        child=child if built.needs_process else None,
+        keeps_in_step=built.keeps_in_step,
+        named_events=built.named_events,
     )
 
 

@@ -39,4 +39,6 @@ class DeliveryContext:
 
     def has_no_handler(self, event: Logged) -> bool:
         """Return whether the plugin is sure to do nothing for an event."""
-        return not (self.is_reloading or self.terms.may_gain_handlers or self.terms.matches(event))
+        terms = self.terms
+        may_change = self.is_reloading and not terms.has_fixed_filters
+        return not (may_change or terms.may_gain_handlers or terms.matches(event))

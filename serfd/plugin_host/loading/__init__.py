@@ -8,5 +8,5 @@ have what a bundled plugin declares to the host.
 Terms:
 
 - A plugin's *definition* is its class `Plugin`, or else its module.
-- A function is *marked* if it has pluggy's `@hookimpl`.
+- A function is *marked* if it has pluggy's `@hookimpl`, which `@on_event` applies too.
 """

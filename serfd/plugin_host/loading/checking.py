@@ -21,6 +21,7 @@ from serfd.config.durations import Seconds, SecondsOrAuto, decode_duration, pars
 from serfd.config.outside_types import typed
 from serfd.config.redaction import SECRET_NAME, redacted, without_secrets
 from serfd.config.settings import ABOVE_TABLES, Config
+from serfd.plugin_host.api.named_events import USER_EVENT, event_names, two_roles
 from serfd.plugin_host.api.specs import HOOKS, PROJECT
 from serfd.plugin_host.loading.mistakes import IMPORT_HOOKIMPL, own_line
 from serfd.plugin_host.loading.options import RESERVED, PluginOptions
@@ -90,7 +91,7 @@ def hook_like(name: str) -> str:
 
 def check_hooks(name: str, definition: Definition) -> None:
     """Raise ConfigError if a plugin has hooks that could not be called."""
-    implemented: dict[str, str] = {}
+    functions: dict[str, str] = {}
     for attribute in dir(definition):
         static = inspect.getattr_static(definition, attribute)
         options = hook_options(static)
@@ -100,17 +101,19 @@ def check_hooks(name: str, definition: Definition) -> None:
         function = getattr(static, "__func__", static)
         place = f"plugin {name!r}: {_place(function)}"
         _check_kind(attribute, function, options, place)
+        events = sorted(event_names(function))
+        if events and hook != USER_EVENT:
+            raise ConfigError(f"{place}: {two_roles(attribute)}")
         if hook not in HOOKS:
             if options["optionalhook"]:
                 continue
             near = unknown_keys.hint(hook_like(hook) or hook, HOOKS)
             advice = near or f"; the hooks are {', '.join(HOOKS)}"
             raise ConfigError(f"{place}: there is no hook {hook!r}{advice}")
-        if hook in implemented:
-            raise ConfigError(
-                f"{place}: {attribute} and {implemented[hook]} both implement {hook!r}"
-            )
-        implemented[hook] = attribute
+        for job in [f"handle the event {event!r}" for event in events] or [f"implement {hook!r}"]:
+            if job in functions:
+                raise ConfigError(f"{place}: {attribute} and {functions[job]} both {job}")
+            functions[job] = attribute
         _check_arguments(attribute, hook, static, definition, place)
 
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from types import FunctionType, ModuleType
 
+from serfd.plugin_host.api.named_events import event_names
 from serfd.plugin_host.api.specs import HOOKS
 from serfd.plugin_host.loading.checking import Definition, hook_like, hook_options, why_unmarked
 from serfd.plugin_host.loading.hooks import order_mark
@@ -30,6 +31,7 @@ def dead_hooks(definition: Definition, module: ModuleType | None, content: bytes
     hidden = hidden_hooks(definition)
     warnings = [*hidden.values(), *_unmarked(definition, HOOKS.keys() - hidden.keys())]
     warnings += _ignored_marks(definition)
+    warnings += _filters_as_names(definition)
     if module is not None and content:
         warnings += _outside(definition, module)
         tree = ast.parse(content)
@@ -107,6 +109,25 @@ def _ignored_marks(definition: Definition) -> Iterator[str]:
             )
 
 
+def _filters_as_names(definition: Definition) -> Iterator[str]:
+    """Yield a warning for each name in `@on_event` that looks like a script's filter or a hook."""
+    for attribute in dir(definition):
+        static = inspect.getattr_static(definition, attribute)
+        if hook_options(static) is None:
+            continue
+        for name in sorted(event_names(getattr(static, "__func__", static))):
+            hook = name.replace("-", "_")
+            if hook in HOOKS and hook.startswith(("member_", "service_")):
+                advice = f"for the cluster's own events, use the hook {hook}"
+            elif name.startswith("user:"):
+                advice = "leave out 'user:'"
+            elif "*" in name:
+                advice = "for events of any name, use the hook user_event"
+            else:
+                continue
+            yield f"{attribute} gets only the user events named exactly {name!r}; {advice}"
+
+
 def _outside(definition: Definition, module: ModuleType) -> Iterator[str]:
     """Yield a warning for the marked functions and methods that are not in the definition."""
     if definition is not module:
@@ -141,7 +162,7 @@ def _defined_twice(scope: ast.Module | ast.ClassDef) -> Iterator[str]:
                 for decorator in map(ast.unparse, node.decorator_list)
                 if "hookimpl" in decorator
             }
-            if marks:
+            if marks or any("on_event(" in ast.unparse(each) for each in node.decorator_list):
                 marked_at[node.name] = node.lineno
             if len(marks) > 1 and any("specname" in decorator for decorator in marks):
                 yield (

@@ -8,11 +8,13 @@ from functools import wraps
 from itertools import islice
 from traceback import walk_tb
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 from pluggy import HookCaller, HookImpl, HookspecOpts, PluginManager
 
+from serfd.events import UserEvent
 from serfd.plugin_host.api import specs
+from serfd.plugin_host.api.named_events import NamedEvents, event_names
 from serfd.plugin_host.api.specs import HOOKS, PROJECT, hookimpl
 from serfd.plugin_host.loading.signatures import signature_of
 
@@ -20,24 +22,38 @@ _SPEC_OPTIONS = {hook: PluginManager(PROJECT).parse_hookspec_opts(specs, hook) f
 
 
 class Hook:
-    """A hook that a plugin implements."""
+    """A hook that a plugin implements: in one function, or with `on_event` in several."""
 
     def __init__(self, caller: HookCaller) -> None:
+        implementations = caller.get_hookimpls()
+        self._by_event = {
+            name: keyword_caller(caller.name, implementation.function)
+            for implementation in implementations
+            for name in event_names(implementation.function)
+        }
         # pluggy finds a method with `specname` again in each attribute that refers to it.
-        *aliases, implementation = caller.get_hookimpls()
-        self.options: Mapping[str, Any] = implementation.opts
+        general = [each for each in implementations if not event_names(each.function)]
+        self.named_events = NamedEvents(frozenset(self._by_event), has_general_hook=bool(general))
+        self.options: Mapping[str, Any] = implementations[-1].opts
         """The options of its `@hookimpl`, such as `tryfirst`."""
         self.order_mark = order_mark(self.options)
-        if aliases or not _is_plain(implementation):
-            caller = keyword_caller(caller.name, implementation.function)
-        self._caller = caller
+        self._caller: HookCaller | None = caller
+        if not general:
+            self._caller = None
+        elif len(implementations) > 1 or not _is_plain(general[-1]):
+            self._caller = keyword_caller(caller.name, general[-1].function)
         # Without `firstresult`, pluggy returns a list of the results that are not None.
         self._returns_list = not (caller.spec and caller.spec.opts["firstresult"])
 
     def fire(self, arguments: Mapping[str, object]) -> object:
         """Call the hook with all arguments of its specification; the result may be awaitable."""
+        caller = self._caller
+        if self._by_event:
+            caller = self._by_event.get(cast(UserEvent, arguments["event"]).name, caller)
+        if caller is None:
+            return NotImplemented
         try:
-            result = self._caller(**arguments)
+            result = caller(**arguments)
         except BaseException as error:
             _break_cycle(error)
             raise

@@ -2,6 +2,7 @@
 
 The defaults suit a plugin whose hooks do all the work. A bundled plugin may declare others: first
 in its `Traits`, and from its start on through its `WorkLink`. What is stored follows the first.
+Any plugin narrows its filters with `@on_event`.
 
 A *filter* names events as in `event_handlers`: `member-join`, `user:deploy`, `*`.
 """
@@ -30,6 +31,8 @@ class Terms(NamedTuple):
     ended, so the return of a hook means nothing."""
     filters: frozenset[str] | None = None
     """The events on which it acts; None for all, or if it has yet to tell."""
+    has_fixed_filters: bool = False
+    """Whether the filters follow from the plugin's code, so that no settings can change them."""
     may_gain_handlers: bool = False
     """Whether a handler for any other event may appear before that event's turn."""
     may_claim: bool = True
