@@ -25,6 +25,7 @@ from serfd.plugin_host.child.process import STACK_SIGNAL
 from serfd.plugin_host.child.server import PluginServer
 from serfd.plugin_host.hook_caller import Runtime
 from serfd.plugin_host.interpreter.as_program import adapt_asyncio
+from serfd.plugin_host.interpreter.bytes_warnings import hide_bytes_warnings
 from serfd.plugin_host.interpreter.guest_loop import GuestLoop
 from serfd.system.logs import setup as logs
 from serfd.system.logs.formats import LINE_SIZE_MAX, details_of, message_of
@@ -40,6 +41,7 @@ _READ_SIZE = 1 << 16
 
 def main() -> None:
     """Serve the daemon, on the descriptors that `ChildProcess` names."""
+    hide_bytes_warnings()
     if sys.argv[-3] == "template":
         import_module("serfd.hooks")  # every plugin imports it
         gc.freeze()  # a collection in a fork would copy the shared pages

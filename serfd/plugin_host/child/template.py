@@ -41,7 +41,9 @@ _GET_SUBREAPER = 37
 
 def start_fresh(role: str, name: str, files: Sequence[int]) -> subprocess.Popen[bytes]:
     """Start the child's program in a new interpreter and session, with `files`. Raises OSError."""
-    flags = ["-I"] if sys.flags.isolated else []
+    flags = ["-b"]  # see `bytes_warnings`
+    if sys.flags.isolated:
+        flags.append("-I")
     if sys.flags.utf8_mode:
         flags.append("-Xutf8")
     return subprocess.Popen(

@@ -5,6 +5,7 @@ and Deferreds alike. *Stock* means asyncio's own loop or task.
 
 The daemon replaces nothing in asyncio, `threading` or `logging` for its plugins. A plugin's own
 process does, and so does the testing kit, which stands in for it. `as_program` has those changes.
+`bytes_warnings` applies in the daemon too, and needs an option that Python 3.17 will ignore.
 
 A new Python or Twisted may drop the private names that this package needs:
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from serfd.plugin_host.interpreter.guest_tasks import Guest, Task, switch_to
 from serfd.plugin_host.interpreter.tracebacks import module_of
-from serfd.system.logs.others import Others
+from serfd.system.logs.setup import writes_log
 from serfd.system.logs.uncaught import log_uncaught_with
 
 _log = logging.getLogger("serfd.plugins")
@@ -54,7 +54,7 @@ def adapt_logging(plugin: str, package: str) -> None:
 
     This does nothing unless serfd writes the log; in a plugin's tests, pytest does.
     """
-    if not any(isinstance(handler, Others) for handler in logging.root.handlers):
+    if not writes_log():
         return
     logger = logging.getLogger(f"serfd.plugins.{plugin}")
     log_uncaught_with(logger)
@@ -66,7 +66,8 @@ def adapt_logging(plugin: str, package: str) -> None:
 def _log_warning(
     logger: logging.Logger, message: object, category: type, file: str, line: int, *_: object
 ) -> None:
-    logger.warning("%s:%d: %s: %s", file, line, category.__name__, message)
+    advice = "; use .text for a payload, or else .decode()" if category is BytesWarning else ""
+    logger.warning("%s:%d: %s: %s%s", file, line, category.__name__, message, advice)
 
 
 class OwnMessages(logging.Handler):

@@ -58,6 +58,11 @@ def send_to(handlers: list[logging.Handler]) -> None:
     log_uncaught_with(_ROOT.getChild("plugins"))
 
 
+def writes_log() -> bool:
+    """Return whether `send_to` has taken over this process's logging."""
+    return any(isinstance(handler, Others) for handler in logging.root.handlers)
+
+
 # This runs only once. A worker that a plugin forks sets up its log again, and must not undo
 # `collect_all_fields`.
 @cache

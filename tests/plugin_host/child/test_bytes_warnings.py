@@ -1,0 +1,37 @@
+"""A plugin that takes a payload for a string is told so, with its line."""
+
+import re
+
+import pytest
+
+pytestmark = pytest.mark.daemon
+
+PLUGIN = """\
+
+from serfd.hooks import hookimpl
+library = {"__name__": "library"}
+exec("def compare(value): return value == 'v2'", library)
+
+@hookimpl
+def start(agent):
+    agent.user_event("deploy", "v2")
+    agent.user_event("deploy", b"caf\\xe9")
+
+@hookimpl
+def user_event(agent, event):
+    library["compare"](event.payload)
+    is_wrong = event.payload == "v2"
+    wrong = f"{event.payload}"
+    agent.logger.info("got %a, %s.", event.text, type(event.payload) is bytes)
+"""
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_each_of_its_own_lines_gets_one_warning(agents, tmp_path, own_process):
+    (tmp_path / "probe.py").write_text(PLUGIN)
+    config = {"plugin_dirs": [str(tmp_path)], "plugins": {"probe": {"own_process": own_process}}}
+    agent = agents.start("serfd", "n1", config=config)
+    agent.wait_for_log("got 'v2', True.")
+    agent.wait_for_log("got 'caf\\udce9', True.")
+    places = re.findall(r"([^/ ]+): \S*BytesWarning", agent.log())
+    assert places == ["probe.py:14", "probe.py:15"]
