@@ -1,9 +1,13 @@
 """Enums whose members are equal to the text by which users know them: `Status.ALIVE == "alive"`.
 
-Their hashes are those of ordinary enums, so a set or a dict does not find a member by its text.
+They also print and hash as that text, so a set or a dict finds a member by its text. It does not
+find one by its number.
 """
 
 from enum import Enum, IntEnum
+
+_NUMBER_FORMATS = tuple("bcdeEfFgGnoxX%")
+"""The endings of a format that asks for a number."""
 
 
 class TextEnum(Enum):
@@ -17,7 +21,11 @@ class TextEnum(Enum):
     def __eq__(self, other: object) -> bool:
         return self._value_ == other if isinstance(other, str) else NotImplemented
 
-    __hash__ = Enum.__hash__
+    def __hash__(self) -> int:
+        return hash(self._value_)
+
+    def __str__(self) -> str:
+        return self.text
 
 
 class NumberedTextEnum(IntEnum):
@@ -31,4 +39,11 @@ class NumberedTextEnum(IntEnum):
     def __ne__(self, other: object) -> bool:
         return not self == other
 
-    __hash__ = int.__hash__
+    def __hash__(self) -> int:
+        return hash(self._name_.lower())
+
+    def __str__(self) -> str:
+        return self._name_.lower()
+
+    def __format__(self, form: str) -> str:
+        return format(int(self) if form.endswith(_NUMBER_FORMATS) else str(self), form)

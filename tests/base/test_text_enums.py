@@ -21,12 +21,22 @@ def test_a_member_equals_itself_and_its_text_and_no_other(kind):
         assert one not in (None, "", object())
 
 
+@pytest.mark.parametrize("kind", [Status, Health, Trust, MemberEventKind])
+def test_a_member_hashes_and_prints_as_its_text(kind):
+    for one in kind:
+        assert one in {one.text}
+        assert {one: "found"}[one.text] == "found"
+        assert str(one) == f"{one}" == one.text
+        assert f"{one:>20}" == one.text.rjust(20)
+
+
 @pytest.mark.parametrize("kind", [Status, Health])
-def test_numbers_hashes_order_and_encodings_are_those_of_the_number(kind):
+def test_order_encodings_and_formats_for_numbers_are_those_of_the_number(kind):
     for number, one in enumerate(kind):
         assert one == number
-        assert {number: "found"}[one] == "found"
-        assert json.dumps(one) == msgspec.json.encode(one).decode() == str(one) == str(number)
+        assert kind(number) is one
+        assert json.dumps(one) == msgspec.json.encode(one).decode() == str(number)
+        assert f"{one:d}" == f"{one:.0f}" == str(number)
     assert sorted(reversed(kind)) == list(kind)
 
 

@@ -103,21 +103,6 @@ LOGS = (
 )
 
 
-@pytest.mark.parametrize("value", ["m.status", "f'{m.status:>1}'"])
-def test_a_status_that_is_formatted_as_a_number_is_noted(tried, value):
-    done = tried(LOGS.format(value))
-    assert (done.returncode, "plugins.probe: 4\n" in done.stdout) == (0, True)
-    assert done.stderr.endswith(
-        "probe.py:5 formats a member's status, which gives the number 4. For 'failed', write "
-        ".status.text\n"
-    )
-
-
-def test_a_deliberate_number_is_not_noted(tried):
-    done = tried(LOGS.format("[f'{m.status:d}', m, agent.members(status=m.status)]"))
-    assert (done.returncode, done.stderr) == (0, "")
-
-
 def test_the_global_reactor_is_named(tried):
     source = "from twisted.internet import reactor, task\n@hookimpl\ndef member_failed():\n"
     done = tried(f"{source} return task.deferLater(reactor, 0.1)\n")
