@@ -186,19 +186,23 @@ def _check_argument(
 def constructor(name: str, make: type, settings: Struct | None) -> Callable[[object], object]:
     """Return a function that gets the agent and makes an instance of a plugin's class.
 
-    An `__init__` without `agent` gets the settings if it names them, and otherwise nothing.
-    Raises ConfigError if it needs other arguments.
+    Raises ConfigError if `__init__` needs other arguments than the agent and the settings.
     """
     own = (attribute for base in make.__mro__ if base is not object for attribute in vars(base))
     if {"__init__", "__new__"}.isdisjoint(own):
         return lambda agent: make()
     signature = signature_of(make)
+    if not signature.parameters:
+        return lambda agent: make()
     given = {} if settings is None else {"settings": settings}
+
+    def construct(agent: object) -> object:
+        bound = _bind(signature, {"agent": agent, **given})
+        return make(*bound.args, **bound.kwargs)
+
     with suppress(TypeError):
-        signature.bind(None, *given.values())
-        return lambda agent: make(agent, *given.values())
-    if signature.parameters.keys() <= given.keys():
-        return lambda agent: make(**given) if signature.parameters else make()
+        _bind(signature, {"agent": None, **given})
+        return construct
     wants_settings = not signature.parameters.keys().isdisjoint(_FOR_SETTINGS)
     advice = _settings_hint(make) if wants_settings and not given else _beside_hint(make)
     place = _place(inspect.getattr_static(make, "__init__"))
@@ -206,6 +210,29 @@ def constructor(name: str, make: type, settings: Struct | None) -> Callable[[obj
         f"plugin {name!r}: __init__ must take (self, {', '.join(['agent', *given])}), found "
         f"{signature} at {place}{advice}"
     )
+
+
+def _bind(signature: inspect.Signature, values: Mapping[str, object]) -> inspect.BoundArguments:
+    """Give `__init__` the values that it names by name, and the others in order. Raises TypeError.
+
+    One that begins with `settings` need not take the agent.
+    """
+    arguments = {name: value for name, value in values.items() if name in signature.parameters}
+    unnamed = [value for name, value in values.items() if name not in arguments]
+    may_lack_agent = next(iter(signature.parameters)) == "settings"
+    for name, parameter in signature.parameters.items():
+        is_spare = may_lack_agent and parameter.default is not parameter.empty
+        if name in ("agent", "settings") or is_spare or not unnamed:
+            continue
+        if parameter.kind is parameter.VAR_POSITIONAL:
+            arguments[name] = tuple(unnamed)
+            unnamed.clear()
+        elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
+            arguments[name] = unnamed.pop(0)
+    if unnamed and not may_lack_agent:
+        raise TypeError("too few parameters")
+    bound = inspect.BoundArguments(signature, arguments)
+    return signature.bind(*bound.args, **bound.kwargs)
 
 
 def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) -> Struct | None:

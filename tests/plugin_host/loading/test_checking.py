@@ -235,9 +235,21 @@ def test_a_class_without_init_needs_no_arguments(plugins):
         (True, "*, settings", ["Settings"]),
         (False, "node", ["PluginAgent"]),
         (True, "node, options", ["PluginAgent", "Settings"]),
+        (True, "settings, agent", ["Settings", "PluginAgent"]),
+        (True, "settings, agent, /", ["Settings", "PluginAgent"]),
+        (True, "*, settings, agent", ["Settings", "PluginAgent"]),
+        (True, "settings, node", ["Settings", "PluginAgent"]),
+        (True, "options, agent", ["Settings", "PluginAgent"]),
+        (True, "settings, retries=3", ["Settings", "int"]),
+        (True, "agent, retries=3, settings=None", ["PluginAgent", "int", "Settings"]),
+        (True, "node=None, options=None", ["PluginAgent", "Settings"]),
+        (True, "*both", ["tuple"]),
+        (False, "settings=None, agent=None", ["NoneType", "PluginAgent"]),
     ],
 )
-def test_init_may_leave_out_the_agent(plugins, settings, arguments, got):
+def test_init_gets_agent_and_settings_by_name_and_otherwise_in_order(
+    plugins, settings, arguments, got
+):
     plugins.write(
         "a",
         f"""
@@ -247,6 +259,12 @@ def test_init_may_leave_out_the_agent(plugins, settings, arguments, got):
         """,
     )
     assert [type(each).__name__ for each in plugins.load("a")[0].plugin.got] == got
+
+
+@pytest.mark.parametrize("arguments", ["settings", "settings, agent"])
+def test_init_does_not_get_the_agent_as_its_settings(plugins, arguments):
+    plugins.write("a", f"class Plugin:\n    def __init__(self, {arguments}): ...")
+    assert "Add `class Settings(Struct)" in plugins.error("a")
 
 
 def test_a_method_named_like_a_hook_but_not_marked_causes_a_warning(plugins, caplog):
