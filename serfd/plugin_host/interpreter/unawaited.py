@@ -4,10 +4,10 @@ Twisted reports the failure of such a Deferred only when the garbage collector f
 be days later, and without the plugin's name.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from functools import wraps
-from typing import Any
+from typing import Any, override
 from weakref import ref
 
 from twisted.internet.defer import CancelledError, Deferred, fail
@@ -90,18 +90,38 @@ class _FailedCall:
             self._agent._report_unawaited(self._method, self._failure.value)
 
 
-def if_unawaited(waiting: Deferred[None], clock: IReactorTime, call: Callable[[], None]) -> None:
-    """Call a function if a Deferred fires while nothing awaits it or keeps a reference to it."""
-    # `agent.sleep` uses this to warn of a forgotten `await`.
-    kept = ref(waiting)
+class _Watched[T](Deferred[T]):
+    """Notes an `await` that comes after its result, which leaves no trace in a plain Deferred."""
 
-    def fired(_: None) -> None:
-        fields = vars(kept())
-        # `await` adds a callback, so nothing awaits the Deferred if at most the one of `_watching`
+    was_awaited = False
+
+    @override
+    def __await__(self) -> Generator[Deferred[T], None, T]:
+        self.was_awaited = True
+        return super().__await__()
+
+
+def if_unawaited[T](
+    source: Deferred[T], clock: IReactorTime, call: Callable[[T], None]
+) -> Deferred[T]:
+    """Return a Deferred for `source`; if that is dropped unawaited, pass its result to `call`."""
+    # `agent.sleep` and `agent.run` use this to warn of a forgotten `await`.
+    watched = _Watched[T](lambda _: source.cancel())
+    kept = ref(watched)
+    fields = vars(watched)
+
+    def fired(result: T) -> T:
+        # Whatever waits has added a callback, so nothing does if at most the one of `_watching`
         # is left. The list's name depends on the version of Twisted. With neither name, the length
         # of "unknown" prevents a false alarm.
         if len(fields.get("_callbacks", fields.get("callbacks", "unknown"))) <= 1:
-            # If the Deferred has been freed by the next turn, nobody can await it later either.
-            clock.callLater(0, lambda: call() if kept() is None else None)
+            clock.callLater(0, look, result)
+        return result
 
-    _ = waiting.addCallback(fired)
+    def look(result: T) -> None:
+        # If the Deferred has been freed by this turn, nobody can await it later either.
+        if kept() is None and not fields.get("was_awaited"):
+            call(result)
+
+    _ = source.chainDeferred(watched.addCallback(fired))
+    return watched

@@ -1,0 +1,49 @@
+"""What `agent.run` does about a program that fails: `check=True` raises, and else it may warn."""
+
+from collections.abc import Sequence
+from logging import Logger
+from subprocess import CalledProcessError
+
+from serfd.system.subprocesses.process import ProcessResult, last_lines
+
+
+class ProgramFailed(CalledProcessError):
+    """Its message has neither arguments nor output, because other members get a hook's error."""
+
+    def __init__(self, argv: Sequence[str], result: ProcessResult) -> None:
+        super().__init__(result.status, argv, result.stdout, result.stderr)
+        self._ending = _ending(result)
+
+    def __str__(self) -> str:
+        return f"{self.cmd[0]}: {self._ending}"
+
+
+class ProgramOutput(Exception):
+    """The cause of a `ProgramFailed`, by which the traceback in the log has the output's end."""
+
+
+def check_result(result: ProcessResult, argv: Sequence[str]) -> ProcessResult:
+    """Return the result of a program that has succeeded. Raises ProgramFailed otherwise."""
+    if not _has_failed(result):
+        return result
+    output = _last_output(result)
+    raise ProgramFailed(argv, result) from (ProgramOutput(output) if output else None)
+
+
+def warn_of_failure(logger: Logger, program: str, result: ProcessResult) -> None:
+    """Log a result that nothing has awaited, if the program has failed."""
+    if _has_failed(result):
+        line = "agent.run() was never awaited, and %s has failed: %s"
+        logger.warning(line, program, _ending(result), extra={"details": _last_output(result)})
+
+
+def _has_failed(result: ProcessResult) -> bool:
+    return result.status != 0 or result.timed_out
+
+
+def _ending(result: ProcessResult) -> str:
+    return "did not finish within its timeout" if result.timed_out else result.status_text
+
+
+def _last_output(result: ProcessResult) -> str:
+    return "\n".join(last_lines(result.stderr or result.stdout))

@@ -1,0 +1,75 @@
+"""A program of `agent.run` that fails leaves a trace, unless the plugin takes its result."""
+
+import textwrap
+from subprocess import CalledProcessError
+
+import pytest
+
+from serfd.hooks import ProcessResult, Seconds
+from serfd.plugin_host.api.failed_programs import check_result
+
+pytestmark = pytest.mark.usefixtures("both_modes")
+
+FAILS = "['sh', '-c', 'echo no space >&2; exit 7', 'secret']"
+
+
+@pytest.fixture
+def run(serf_cluster, tmp_path):
+    """Return a function that runs statements in a hook; it returns the log and the last error."""
+
+    def run(statements):
+        (tmp_path / "job.py").write_text(
+            "import asyncio, subprocess\nfrom serfd.hooks import on_event\n"
+            f"@on_event('go')\nasync def go(agent):\n{textwrap.indent(statements, '    ')}\n"
+        )
+        cluster = serf_cluster(2)
+        cluster.load(tmp_path / "job.py")
+        with cluster.errors_allowed():
+            cluster.user_event("go")
+            cluster.run(40)
+            error = cluster.stats().last_error
+            cluster.stop()
+        return cluster.log, error
+
+    return run
+
+
+def test_a_failure_that_nothing_awaits_is_logged(run):
+    log, _ = run(f"agent.run({FAILS})\nagent.run(['true'])")
+    assert log.count("never awaited") == 1
+    assert "agent.run() was never awaited, and sh has failed: exit status 7" in log
+
+
+def test_a_failure_that_the_plugin_takes_in_any_way_is_not_logged(run):
+    log, error = run(
+        f"early = agent.run({FAILS})\nawait agent.run({FAILS})\nawait agent.sleep(1)\n"
+        f"agent.run({FAILS}).addCallback(str)\nawait asyncio.gather(agent.run({FAILS}))\n"
+        "agent.logger.info('status %d', (await early).status)"
+    )
+    assert ("status 7" in log, "awaited" in log, error) == (True, False, "")
+
+
+def test_check_fails_the_hook_and_only_the_log_has_the_output(run):
+    log, error = run(f"await agent.run(['true'], check=True)\nawait agent.run({FAILS}, check=True)")
+    assert error == "user_event('go'): ProgramFailed: sh: exit status 7"
+    assert "ProgramOutput: no space" in log
+
+
+def test_the_error_of_check_is_caught_as_that_of_subprocess_is(run):
+    log, _ = run(
+        f"try: await agent.run({FAILS}, check=True)\n"
+        "except subprocess.CalledProcessError as error:\n"
+        "    agent.logger.info('caught %d %r', error.returncode, error.stderr)"
+    )
+    assert "caught 7 b'no space\\n'" in log
+
+
+def test_check_without_await_counts_as_an_error(run):
+    _, error = run(f"agent.run({FAILS}, check=True)")
+    assert "nothing has awaited it or handled the error: ProgramFailed: sh: exit status 7" in error
+
+
+def test_a_program_that_exits_with_0_at_its_timeout_has_failed():
+    result = ProcessResult(status=0, stdout=b"", stderr=b"", timed_out=True, seconds=Seconds(60))
+    with pytest.raises(CalledProcessError, match="deploy: did not finish within its timeout"):
+        check_result(result, ["deploy"])
