@@ -29,7 +29,7 @@ from serfd.config.outside_types import typed
 from serfd.config.redaction import known_secrets
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.plugin_host.interpreter.plugin_modules import forget_module
+from serfd.plugin_host.interpreter.plugin_modules import forget_module, loaded_module
 from serfd.plugin_host.loading.building import LoadedPlugin as LoadedPlugin
 from serfd.plugin_host.loading.building import Prepared, build, prepare
 from serfd.plugin_host.loading.checking import UnknownKeys, typed_settings
@@ -387,7 +387,7 @@ class Loader:
         if options.own_process:
             return await self._prepare_child(found, table, options)
         module = found.module_name
-        if module and module not in sys.modules:
+        if module and loaded_module(module) is None:
             self._cleanups_on_failure[found.name].callback(forget_module, module)
         if not found.is_bundled:  # its import may change what a new process inherits
             self._end_template()

@@ -148,9 +148,15 @@ class PluginNode:
             self.end()
 
     def _reload(self, tables: Tables) -> None:
+        before = list(map(as_built, self.daemon.plugins))
         change = self._wait.coroutine(self.daemon.prepare_reload(self._with(tables)))
         self._tables = tables
         self._wait.coroutine(change())
+        # The module of a replaced plugin ends with its process, which is only simulated here.
+        in_use = [as_built(plugin).module for plugin in self.daemon.plugins]
+        for plugin in before:
+            if plugin.module not in in_use:
+                plugin.forget()
         self._wait.settle()
 
     def _with(self, tables: Tables) -> Config:

@@ -3,11 +3,16 @@
 A file's module has a name that depends on its content, so no directory of `sys.path` has it. But a
 worker of `multiprocessing` that is not forked imports each function by the name of its module. Such
 a worker gets a pickled copy of `sys.path` first, and an entry of that list brings the files along.
+
+A stored pickle names the module of an earlier process or version. That name leads to the present
+version, as it would in any other program.
 """
 
 import logging
+import re
 import sys
 from collections.abc import Sequence
+from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import spec_from_file_location
 from types import CodeType, ModuleType
@@ -52,9 +57,19 @@ _sources: dict[str, Source] = {}
 
 def offer_to_workers(name: str, source: Source) -> None:
     """Let workers that start from now on import the module of this name."""
+    # An edit may be undone after a pickle has named the modules of that version.
+    for known, module in list(sys.modules.items()):
+        if type(module) is _EarlierVersion:
+            del sys.modules[known]
     _arrive({name: source})
     # A plugin's own process has inherited the entry as a plain string.
     sys.path[:] = [*(entry for entry in sys.path if entry != _ENTRY), _ENTRY]
+
+
+def loaded_module(name: str) -> ModuleType | None:
+    """Return the module of this name if its own code has run, and not that of another version."""
+    module = sys.modules.get(name)
+    return None if isinstance(module, _EarlierVersion) else module
 
 
 def forget_module(name: str) -> None:
@@ -96,12 +111,44 @@ class _Finder:
     ) -> ModuleSpec | None:
         if name in _sources:
             return ModuleSpec(name, _sources[name])  # type: ignore[arg-type]
-        if name.partition(".")[0] not in _sources:
-            return None
+        package = name.partition(".")[0]
+        if package not in _sources:
+            # A bundled plugin is loaded without a source, and may replace a user's copy of it.
+            if loaded_module(package) is not None or not _present_name(name):
+                return None
+            return ModuleSpec(name, _EarlierVersion)  # type: ignore[arg-type]
         spec = PathFinder.find_spec(name, path, target)
         if spec is not None and isinstance(spec.loader, SourceFileLoader):
             spec.loader = _UncachedLoader(name, spec.loader.path)
         return spec
+
+
+def _present_name(name: str) -> str:
+    """Return the name that a module of a plugin has in its newest version; empty if unknown."""
+    parts = re.fullmatch(r"(serfd_plugin_[^.]+_)[0-9a-f]{16}(\..+)?", name)
+    if parts is None:
+        return ""
+    versions = [known for known in _sources if known[:-16] == parts[1]]
+    return versions[-1] + (parts[2] or "") if versions else ""
+
+
+class _EarlierVersion(ModuleType):
+    """Has the attributes of the plugin's newest version. The class is also the module's loader."""
+
+    @classmethod
+    def create_module(cls, spec: ModuleSpec) -> ModuleType:
+        return cls(spec.name)
+
+    @staticmethod
+    def exec_module(module: ModuleType) -> None:
+        """Raise ImportError if the newest version lacks the module."""
+        import_module(_present_name(module.__name__))
+
+    def __getattr__(self, attribute: str) -> object:
+        present = _present_name(self.__name__)
+        if present == self.__name__ or present not in sys.modules:
+            raise AttributeError(attribute)
+        return getattr(sys.modules[present], attribute)
 
 
 class _UncachedLoader(SourceFileLoader):

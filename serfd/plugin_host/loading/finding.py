@@ -21,7 +21,7 @@ from serfd.base.user_files import is_litter, why_unreadable
 from serfd.config.load import OWN_TABLES
 from serfd.config.redaction import redacted
 from serfd.plugin_host.api.specs import HOOKS, PROJECT
-from serfd.plugin_host.interpreter.plugin_modules import Source, offer_to_workers
+from serfd.plugin_host.interpreter.plugin_modules import Source, loaded_module, offer_to_workers
 from serfd.plugin_host.loading.checking import Definition, hook_like, hook_options, why_unmarked
 from serfd.plugin_host.loading.dead_hooks import classes_with_hooks, hidden_hooks, how_to_hook
 from serfd.plugin_host.loading.drop_ins import INIT, PLUGIN_NAME, is_safe_name
@@ -120,7 +120,7 @@ class PluginFile(Struct, frozen=True):
         """
         if not self.content.strip():
             raise ConfigError(f"plugin {self.name!r}: {self.file} is empty")
-        loaded = sys.modules.get(self.module_name)
+        loaded = loaded_module(self.module_name)
         if loaded is not None:
             return _definition(loaded, str(self.path)), loaded
         module = ModuleType(self.module_name)

@@ -177,7 +177,7 @@ def _for_import(error: ImportError, path: Path | None) -> str:
         return f"a plugin imports serfd's API from serfd.hooks, as in {IMPORT_HOOKIMPL}"
     if not (is_missing and module) or module in sys.stdlib_module_names:
         return ""
-    if module.startswith("serfd_plugin_"):  # a pickle names an earlier version of the plugin
+    if module.startswith("serfd_plugin_"):  # a pickle names a file that was renamed
         return ""
     if are_added_packages_outdated():
         return "serfd or Python was upgraded, so run serfctl plugin rebuild"
