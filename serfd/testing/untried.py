@@ -6,6 +6,7 @@ That code is hooks, timers, and functions given to `keep_in_step`, which calls t
 members whenever that changes. `n1` is the simulated node that runs the plugin.
 """
 
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -23,21 +24,45 @@ from serfd.testing.virtual_child import as_built
 
 _WITHOUT_EVENT = {"first_tags", "needed_permissions", "start", "reload", "stop"}
 """The hooks that handle no event or request. Many plugins inherit them."""
+_OPTIONS = {"user_event": "-event", "query": "-query", "query_heard": "-query"}
+"""The hooks that an option of the command calls."""
 
 
 @contextmanager
 def unused_hooks(cluster: SerfCluster) -> Iterator[list[str]]:
     """Watch the hooks that are called in this block.
 
-    When the block has ended, the list has a sentence about n1's other hooks, if there are any.
+    When the block has ended, the list has sentences about n1's other hooks, if there are any.
     """
     sentences: list[str] = []
     with patch.object(HookCaller, "begin", autospec=True, side_effect=HookCaller.begin) as begin:
         yield sentences
-    called = {call.args[1].hook for call in begin.call_args_list}
-    hooks = {hook for plugin in cluster._hosts[HOST].daemon.plugins for hook in plugin.hooks}
-    if names := ", ".join(sorted(hooks - called - _WITHOUT_EVENT)):
+    plugins = cluster._hosts[HOST].daemon.plugins
+    calls = [call.args[1] for call in begin.call_args_list]
+    named = {name for plugin in plugins for name in plugin.named_events.names}
+    called = {
+        call.hook
+        for call in calls
+        if call.hook != "user_event" or call.arguments["event"].name not in named
+    }
+    hooks = {hook for plugin in plugins for hook in plugin.hooks} - called - _WITHOUT_EVENT
+    if not any(plugin.named_events.has_general_hook for plugin in plugins):
+        hooks.discard("user_event")
+    if names := ", ".join(sorted(hooks - _OPTIONS.keys())):
         sentences.append(f"no step has called {names}; write a test with serf_cluster")
+    sentences += [
+        f"no step has called {hook}; add {option} NAME=PAYLOAD"
+        for hook, option in _OPTIONS.items()
+        if hook in hooks
+    ]
+
+
+def unsent_events(cluster: SerfCluster) -> Iterator[str]:
+    """Yield a sentence for each event that n1's plugin names, and that n1 has not got."""
+    sent = {event.name for event in cluster.user_events(HOST)}
+    for plugin in cluster._hosts[HOST].daemon.plugins:
+        for name in sorted(plugin.named_events.names - sent):
+            yield f"no step has sent the event {name!r}; add -event {shlex.quote(name)}"
 
 
 @contextmanager

@@ -72,7 +72,10 @@ def completed(tmp_path, beside):
         (["help", "rt"], ["rtt"]),
         (["completion", ""], ["bash", "zsh", "fish"]),
         (["keygen", ""], ["-format"]),
-        (["plugin", ""], ["-dir", "-set", "-config", "-tag", "-advance", *ACTIONS]),
+        (
+            ["plugin", ""],
+            ["-dir", "-set", "-config", "-tag", "-event", "-query", "-advance", *ACTIONS],
+        ),
         (["token", "n"], ["new"]),
         (["plugin", "try", "he"], ["-o", "default"]),
         (["init", "-key-file", ""], ["-o", "default"]),

@@ -1,5 +1,6 @@
 """What `serfctl plugin try` prints, and how long it waits for a plugin's threads."""
 
+import re
 import subprocess
 import sys
 
@@ -7,7 +8,7 @@ import pytest
 
 pytestmark = pytest.mark.slow
 
-HEADER = "import asyncio, queue, time\nfrom serfd.hooks import hookimpl, keep_in_step\n"
+HEADER = "import asyncio, queue, time\nfrom serfd.hooks import hookimpl, keep_in_step, on_event\n"
 IMPATIENT = """
 from serfd.testing import thread_limit, trial
 trial.THREAD_WAIT_MAX = thread_limit.LATER_WAIT_MAX = 1.0
@@ -203,5 +204,59 @@ def member_update(): raise KeyError("team")
     done = tried(source, "-set", f"own_process={own_process}")
     assert done.returncode == 0
     assert not_tried(done) == [
-        "Not tried: no step has called member_update, user_event; write a test with serf_cluster."
+        "Not tried: no step has called member_update; write a test with serf_cluster.",
+        "Not tried: no step has called user_event; add -event NAME=PAYLOAD.",
     ]
+
+
+NAMED = """
+@on_event("deploy")
+def deploy(agent, event):
+    agent.logger.info("deploying %r: %s", event.text, event.payload == "v2")
+@on_event("restart")
+def restart(): raise KeyError("unit")
+@hookimpl
+def query(query): return query.text.upper() if query.name == "shout" else None
+"""
+
+
+@pytest.mark.parametrize("own_process", ["false", "true"])
+def test_without_options_each_named_event_is_sent(tried, own_process):
+    done = tried(NAMED, "-set", f"own_process={own_process}")
+    assert "plugins.probe: deploying '': False\n" in done.stdout
+    assert re.search(r"probe\.py:6: \S*BytesWarning: Comparison between bytes and", done.stdout)
+    assert done.returncode == 1
+    assert "user_event('restart')" in done.stderr
+    assert not_tried(done) == ["Not tried: no step has called query; add -query NAME=PAYLOAD."]
+
+
+def test_options_choose_the_events_and_queries(tried):
+    events = "-event", "deploy=a=b", "-event", "deploy=a=b", "-event", "deplyo"
+    done = tried(NAMED, *events, "-query", "shout=hi", "-query", "load")
+    assert done.returncode == 0
+    assert done.stdout.count("deploying 'a=b'") == 2
+    assert "'deplyo' with no payload\nThe plugin has no handler for this event.\n" in done.stdout
+    assert re.findall("n1 (?:answers|does not).*", done.stdout) == [
+        "n1 answers: HI",
+        "n1 does not answer.",
+    ]
+    assert not_tried(done) == [
+        "Not tried: no step has sent the event 'restart'; add -event restart."
+    ]
+
+
+def test_a_query_alone_sends_no_event(tried):
+    done = tried(NAMED, "-query", "shout")
+    assert (done.returncode, "sends the event" in done.stdout) == (0, False)
+
+
+def test_named_events_do_not_try_the_general_hook(tried):
+    done = tried("@on_event('a')\ndef a(): pass\n@hookimpl\ndef user_event(): pass\n")
+    assert not_tried(done) == ["Not tried: no step has called user_event; add -event NAME=PAYLOAD."]
+
+
+@pytest.mark.parametrize("option", ["-event", "-query"])
+@pytest.mark.parametrize(("word", "error"), [("=v2", "expects NAME"), ("a=" + "x" * 9999, "bytes")])
+def test_a_message_that_cannot_be_sent_is_refused(tried, option, word, error):
+    done = tried(NAMED, option, word)
+    assert (done.returncode, error in done.stderr, "Traceback" in done.stderr) == (1, True, False)
