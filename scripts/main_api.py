@@ -18,13 +18,14 @@ NAMES = {
     "HealthText": "",
     "Service": "name id port tags meta",
     "ServiceChange": "before after instance healthy total time is_initial",
-    "UserEvent": "ltime name payload",
-    "Query": "name payload source",
+    "UserEvent": "ltime name payload text",
+    "Query": "name payload source text",
     "Answers": "close",
-    "QueryAnswer": "sender payload",
+    "QueryAnswer": "sender payload text",
     "ProcessResult": "status stdout stderr timed_out status_text",
     "NodeProblem": "kind cause remedy subject is_outage",
     "hookimpl": "",
+    "on_event": "",
     "Struct": "",
     "Meta": "",
     "Seconds": "",
@@ -32,8 +33,7 @@ NAMES = {
     "CommandError": "",
     "ConfigError": "",
     "SerfCluster": """log names load reload plugin problems errors_allowed hold join leave fail
-        restart update_tags set_service drain partition user_event query run""",
-    "DrainState": "",
+        restart update_tags set_service partition user_event query run""",
     "HookFailed": "",
 }
 """The names in the order of the page, each with those of its attributes that the page shows."""

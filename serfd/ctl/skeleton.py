@@ -7,11 +7,11 @@ from serfd.base.installation import install_command
 from serfd.config.toml import value_text
 
 _PLUGIN = '''\
-"""@NAME@: log failed members, and answer the query "@NAME@" with their names."""
+"""@NAME@: log failed members and the event "@NAME@", and answer the query "@NAME@"."""
 
 from collections.abc import Sequence
 
-from serfd.hooks import Agent, Member, Query, Status, Struct, hookimpl
+from serfd.hooks import Agent, Member, Query, Struct, UserEvent, hookimpl, on_event
 
 
 class Settings(Struct, frozen=True, kw_only=True):
@@ -27,11 +27,16 @@ def member_failed(members: Sequence[Member], agent: Agent) -> None:
         agent.logger.warning("%s at %s has failed", member.name, member.address)
 
 
+@on_event("@NAME@")
+def log_event(event: UserEvent, agent: Agent) -> None:
+    agent.logger.info("the event says %r", event.text)
+
+
 @hookimpl
 def query(query: Query, agent: Agent, settings: Settings) -> str | None:
     if query.name != "@NAME@":
         return None
-    failed = agent.members(status=Status.FAILED)
+    failed = agent.members(status="failed")
     return " ".join(member.name for member in failed[: settings.names_max])
 '''
 
@@ -55,6 +60,15 @@ def test_an_answer_has_at_most_as_many_names_as_configured(serf_cluster):
     assert cluster.query("@NAME@") == {"n1": b"n3"}
 
 
+def test_only_its_own_event_is_logged(serf_cluster):
+    cluster = serf_cluster(3)
+    cluster.load("@NAME@.py")
+    cluster.user_event("@NAME@", "hello")
+    cluster.user_event("@NAME@-other", "goodbye")
+    assert "the event says 'hello'" in cluster.log
+    assert "goodbye" not in cluster.log
+
+
 def test_it_does_not_answer_other_queries(serf_cluster):
     cluster = serf_cluster(3)
     cluster.load("@NAME@.py")
@@ -65,7 +79,7 @@ _NEXT_STEPS = """\
 Wrote {files}.
 
 See its hooks run among simulated members:
-    serfctl plugin try {file}
+    serfctl plugin try -event {name}=hello -query {name} {file}
 Run its tests with pytest, which must be installed next to serfd once:
     {install}
     {test}

@@ -24,7 +24,7 @@ def test_a_new_plugin_has_two_files_and_the_next_steps_are_printed(run, tmp_path
     assert f"\n    {sys.executable} -m pip install pytest\n" in out
     assert f"\n    {sys.executable} -m pytest {files[1]}\n" in out
     assert f'\n    plugin_dirs = ["{tmp_path}"]\n\n    [plugins.{name}]\n' in out
-    assert "@" not in out + "".join(file.read_text() for file in files).replace("@hookimpl", "")
+    assert "@NAME" not in out + "".join(file.read_text() for file in files)
 
 
 @pytest.mark.parametrize("name", ["my plugins", 'a "b" \\ $c', "@NAME@ {name}"])
@@ -42,14 +42,15 @@ def test_the_next_steps_can_be_pasted_whatever_the_folder_is_called(run, tmp_pat
 def test_the_tests_of_a_new_plugin_pass(run, tmp_path, name):
     run("plugin", "new", "-dir", str(tmp_path), name)
     done = pytest_of(tmp_path)
-    assert (done.returncode, "3 passed" in done.stdout) == (0, True), done.stdout
+    assert (done.returncode, "4 passed" in done.stdout) == (0, True), done.stdout
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("right", "wrong"),
     [
-        ("status=Status.FAILED", "status=Status.LEFT"),
+        ('status="failed"', 'status="left"'),
+        ("event.text", "event.payload"),
         ("failed[: settings.names_max]", "failed"),
         ('if query.name != "notes"', "if False"),
         ("in members:", "in member:"),

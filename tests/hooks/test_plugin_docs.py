@@ -22,6 +22,7 @@ from serfd.events import MemberEventKind
 from serfd.hooks import FileSettings, OwnedSettings, Owners, Status, hookimpl
 from serfd.plugin_host.api import specs
 from serfd.system.subprocesses.process import KILL_AFTER
+from serfd.testing import HookFailed
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/guides/plugins.md").read_text()
@@ -108,6 +109,19 @@ def test_the_guides_plugin_opens_one_ticket(serf_cluster, tmp_path, monkeypatch)
     cluster.fail("n3")
     cluster.run(60)
     assert (tmp_path / "tickets").read_text() == "n3\n"
+
+
+def test_the_guides_first_plugin_deploys_and_fails_with_its_program(serf_cluster, tmp_path):
+    plugin, program = tmp_path / "deploy.py", tmp_path / "deploy"
+    code = found(r"```python\n(.*?)```", section("User events"), re.DOTALL)
+    plugin.write_text(code.replace("/usr/local/bin", str(tmp_path)))
+    program.write_text('#!/bin/sh\ntest "$1" = v2\n')
+    program.chmod(0o755)
+    cluster = serf_cluster(2)
+    cluster.load(plugin)
+    cluster.user_event("deploy", "v2")
+    with pytest.raises(HookFailed, match="deploy: exit status 1"):
+        cluster.user_event("deploy", "v3")
 
 
 def test_the_guides_configuration_runs_the_guides_plugin(serf_cluster, tmp_path):

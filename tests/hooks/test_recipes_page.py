@@ -34,10 +34,9 @@ def test_their_own_tests_pass_outside_the_project(tmp_path):
     assert done.returncode == 0, done.stdout
 
 
-def test_each_user_event_hook_of_the_manual_declines_other_events():
+def test_each_plugin_of_the_manual_leaves_the_choice_of_its_events_to_on_event():
     pages = [str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md")]
-    hooks = [
-        block.text for page in pages for block in blocks(page) if "def user_event(" in block.text
-    ]
+    texts = [block.text for page in pages for block in blocks(page)]
+    hooks = [text for text in texts if "def user_event(" in text]
     assert hooks
-    assert [hook for hook in hooks if "return NotImplemented" not in hook] == []
+    assert [hook for hook in hooks if "if event.name" in hook] == []
