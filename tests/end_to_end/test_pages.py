@@ -14,6 +14,7 @@ from tests.end_to_end.pages import DOCS, Reader, blocks
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 ELSEWHERE = {
+    "concepts/once.md": "tests/systemd/test_pager.py",
     "start/containers.md": "`make test-container`, systemd/test_containers.py",
     "start/debian.md": "`make test-deb`",
     "start/install.md": "systemd/conftest.py, system/test_walk_through.py; pip and the service",
