@@ -12,6 +12,9 @@ from functools import cache
 
 _FILE_MODULES = "serfd_plugin_"
 """How the modules of plugins' files begin. One filter for all of them outlasts any reload."""
+_SHOW = "default::BytesWarning"
+"""The entry that `-b` adds to `sys.warnoptions`, unless that has it already."""
+_HIDE = "ignore::BytesWarning"
 
 
 def warn_of_bytes_in(package: str) -> None:
@@ -28,6 +31,8 @@ def warn_of_bytes_in(package: str) -> None:
 def hide_bytes_warnings() -> None:
     """Hide the warning in all other code, since libraries make such comparisons on purpose."""
     warnings.filterwarnings("ignore", category=BytesWarning)
+    # A worker of `multiprocessing` inherits `-b` and these options, of which the last one wins.
+    sys.warnoptions.extend([_SHOW, _HIDE])
 
 
 def _turn_on() -> None:
@@ -36,3 +41,4 @@ def _turn_on() -> None:
         import ctypes
 
         ctypes.pythonapi.PyConfig_Set(b"bytes_warning", ctypes.py_object(1))
+        sys.warnoptions.insert(0, _SHOW)  # without it, `multiprocessing` can start no worker

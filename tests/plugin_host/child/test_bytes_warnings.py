@@ -35,3 +35,34 @@ def test_each_of_its_own_lines_gets_one_warning(agents, tmp_path, own_process):
     agent.wait_for_log("got 'caf\\udce9', True.")
     places = re.findall(r"([^/ ]+): \S*BytesWarning", agent.log())
     assert places == ["probe.py:14", "probe.py:15"]
+
+
+WITH_WORKERS = """\
+import asyncio, multiprocessing
+from concurrent.futures import ProcessPoolExecutor
+from serfd.hooks import hookimpl
+library = {"__name__": "library"}
+exec("def compare(value): return value == 'v2'", library)
+
+def work(value):
+    return library["compare"](value)
+
+@hookimpl
+async def start(agent):
+    try:
+        with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+            result = await asyncio.wrap_future(pool.submit(work, b"v2"))
+    except Exception as error:
+        result = repr(error)
+    agent.logger.info("the worker says %s.", result)
+"""
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_worker_starts_and_warns_of_no_library(agents, tmp_path, own_process):
+    (tmp_path / "probe.py").write_text(WITH_WORKERS)
+    config = {"plugin_dirs": [str(tmp_path)], "plugins": {"probe": {"own_process": own_process}}}
+    agent = agents.start("serfd", "n1", config=config)
+    agent.wait_for_log("the worker says")
+    assert "the worker says False." in agent.log()
+    assert "BytesWarning" not in agent.log()
