@@ -19,7 +19,7 @@ class ProgramFailed(CalledProcessError):
 
 
 class ProgramOutput(Exception):
-    """The cause of a `ProgramFailed`, by which the traceback in the log has the output's end."""
+    """The cause of a `ProgramFailed`, by which the traceback in the log has the end of stderr."""
 
 
 def check_result(result: ProcessResult, argv: Sequence[str]) -> ProcessResult:
@@ -46,4 +46,5 @@ def _ending(result: ProcessResult) -> str:
 
 
 def _last_output(result: ProcessResult) -> str:
-    return "\n".join(last_lines(result.stderr or result.stdout))
+    # Stdout is the plugin's data, and may be a secret that the program has fetched.
+    return "\n".join(last_lines(result.stderr))

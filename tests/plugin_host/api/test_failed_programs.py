@@ -55,6 +55,12 @@ def test_check_fails_the_hook_and_only_the_log_has_the_output(run):
     assert "ProgramOutput: no space" in log
 
 
+@pytest.mark.parametrize("call", ["agent.run({})", "await agent.run({}, check=True)"])
+def test_the_log_lacks_stdout_which_may_be_a_secret(run, call):
+    log, _ = run(call.format("['sh', '-c', 'echo password | tr a-z A-Z; exit 7']"))
+    assert ("exit status 7" in log, "PASSWORD" in log) == (True, False)
+
+
 def test_the_error_of_check_is_caught_as_that_of_subprocess_is(run):
     log, _ = run(
         f"try: await agent.run({FAILS}, check=True)\n"
