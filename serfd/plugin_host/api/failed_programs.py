@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from logging import Logger
 from subprocess import CalledProcessError
 
+from twisted.python.failure import Failure
+
 from serfd.system.subprocesses.process import ProcessResult, last_lines
 
 
@@ -22,12 +24,15 @@ class ProgramOutput(Exception):
     """The cause of a `ProgramFailed`, by which the traceback in the log has the end of stderr."""
 
 
-def check_result(result: ProcessResult, argv: Sequence[str]) -> ProcessResult:
-    """Return the result of a program that has succeeded. Raises ProgramFailed otherwise."""
+def check_result(result: ProcessResult, argv: Sequence[str]) -> ProcessResult | Failure:
+    """Return the result of a program that has succeeded, or else a `ProgramFailed`."""
     if not _has_failed(result):
         return result
-    output = _last_output(result)
-    raise ProgramFailed(argv, result) from (ProgramOutput(output) if output else None)
+    error = ProgramFailed(argv, result)
+    if output := _last_output(result):
+        error.__cause__ = ProgramOutput(output)
+    # A traceback would hold the Deferred, which then seems to be kept for a later `await`.
+    return Failure(error)
 
 
 def warn_of_failure(logger: Logger, program: str, result: ProcessResult) -> None:

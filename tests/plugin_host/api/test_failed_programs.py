@@ -78,4 +78,9 @@ def test_check_without_await_counts_as_an_error(run):
 def test_a_program_that_exits_with_0_at_its_timeout_has_failed():
     result = ProcessResult(status=0, stdout=b"", stderr=b"", timed_out=True, seconds=Seconds(60))
     with pytest.raises(CalledProcessError, match="deploy: did not finish within its timeout"):
-        check_result(result, ["deploy"])
+        check_result(result, ["deploy"]).raiseException()
+
+
+def test_check_without_await_is_reported_at_once(run):
+    log, _ = run(f"agent.run({FAILS}, check=True)\nawait agent.sleep(5)\nagent.logger.info('woke')")
+    assert log.index("nothing has awaited it") < log.index("woke")
