@@ -109,9 +109,12 @@ class MemberView:
         return bool(self._stored or doubt)
 
     def _awaits_others(self) -> bool:
-        """Return whether this node sees no member, but has seeds, or remembers some."""
+        """Return whether this node sees no member, but has seeds, or remembers or has left some."""
         if self.others():
             return False
+        snapshot = self._agent.event_intake.layer.snapshot
+        if snapshot is not None and snapshot.past.has_left_others:
+            return True
         return self._agent.trust is not Trust.TRUSTED or bool(self._former or self._were_away)
 
     def _is_probably_old(self, item: Item) -> bool:

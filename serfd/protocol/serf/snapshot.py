@@ -71,6 +71,8 @@ class Remembered(NamedTuple):
     before its time, as after a run of Serf, which advances the clocks and writes no digests."""
     unknown: Sequence[str] = ()
     """The lines that a later release of serfd has written, and this one does not know."""
+    has_left_others: bool = False
+    """Whether this node has left a cluster in which it knew other members."""
 
 
 def replay(
@@ -84,7 +86,7 @@ def replay(
     clocks = dict.fromkeys(_CLOCKS, 0)
     incarnation = 0
     digests = _Digests()
-    leave_ignored = False
+    leave_ignored = has_left_others = False
     size = 0
     warnings = _Warnings()
     unknown: deque[str] = deque(maxlen=UNKNOWN_MAX)
@@ -125,7 +127,9 @@ def replay(
                 digests.add(rest)
             case "leave" if not colon and rejoin_after_leave:
                 leave_ignored = True
+                has_left_others |= len(nodes) + len(lost) > 1
             case "leave" if not colon:
+                has_left_others |= len(nodes) + len(lost) > 1
                 # The incarnation stays, because other members still remember it.
                 nodes.clear()
                 lost.clear()
@@ -152,6 +156,7 @@ def replay(
         warnings.lines(),
         digests.covering(clocks),
         tuple(unknown),
+        has_left_others,
     )
 
 

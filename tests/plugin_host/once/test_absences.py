@@ -259,3 +259,20 @@ def test_one_that_remembers_a_peer_waits_for_it_and_repeats_nothing(pair, has_sn
         site.wait(10)
     site.wait(90)
     assert site.calls == ["n1:first", "n2:first", "n2:stop"]
+
+
+def test_one_without_seeds_that_has_left_waits_too(pair):
+    site = Site(pair, durable=True)
+    site.wait(10)
+    site.slow = {"first"}
+    site.send("first", name="first")
+    site.send("stop", name="stop")
+    pair.leave("n1")
+    site.slow.clear()
+    site.wait(40)
+    with pair.simulation.partition(["n1"]):
+        pair.simulation.after(20, pair.simulation.join, "n2", "n1")
+        pair.restart("n1")
+        site.wait(10)
+    site.wait(90)
+    assert site.calls == ["n1:first", "n2:first", "n2:stop"]

@@ -319,6 +319,7 @@ def test_replay_returns_what_was_written(changes: list[tuple[Any, ...]], leaves:
             case _:
                 assert what == "restart"
                 written = Snapshot(again(lines), rejoin_after_leave=False)
+    has_left_others = leaves and len(nodes) + len(lost) > 1
     if leaves:
         lines += written.left()
         nodes, lost, times = {}, {}, [0, 0, 0]
@@ -329,7 +330,7 @@ def test_replay_returns_what_was_written(changes: list[tuple[Any, ...]], leaves:
     clock, event_clock, query_clock = times
     assert remembered == Remembered(
         nodes, lost, clock, event_clock, query_clock, incarnation,
-        leave_ignored=False, size=len(text), warnings=[],
+        leave_ignored=False, size=len(text), warnings=[], has_left_others=has_left_others,
     )  # fmt: skip
 
 
