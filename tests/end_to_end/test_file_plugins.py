@@ -56,8 +56,10 @@ def test_files_follow_joins_failures_and_reloaded_settings(agents, tmp_path):
     remaining = "first=None\nother=None\n"
     until_is("the list", lambda: content(list_), remaining)
     until_is("the file after a reload", lambda: content(Path(f"{list_}.read")), remaining)
-    # The only target is gone: its file stays. The failed member stays in the hosts file.
-    assert (json.loads(content(targets)), content(hosts)) == ([group], both)
+    # The failed member stays a target, and stays in the hosts file.
+    group["labels"]["__meta_serf_status"] = "failed"
+    until_is("the targets", lambda: json.loads(content(targets)), [group])
+    assert content(hosts) == both
     first.wait_for_log("no member is selected")
 
     plugins["hosts"]["domain"] = "two.test"
