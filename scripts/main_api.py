@@ -32,8 +32,8 @@ NAMES = {
     "RetryLater": "",
     "CommandError": "",
     "ConfigError": "",
-    "SerfCluster": """log names load reload plugin problems errors_allowed hold join leave fail
-        restart update_tags set_service partition user_event query run""",
+    "SerfCluster": """log names load reload plugin problems errors_allowed join leave fail
+        restart update_tags set_service user_event query run""",
     "HookFailed": "",
 }
 """The names in the order of the page, each with those of its attributes that the page shows."""
