@@ -29,7 +29,7 @@ def test_three_hosts_get_a_cluster_a_plugin_a_handler_and_a_credential(hosts: Ho
         host.write("cluster.key", first.run("cat /etc/serfd/cluster.key"))
     follow("start/production.md", hosts, start="Copy `cluster.key`", end="## A secret")
 
-    follow("guides/plugins.md", hosts, end="## Try and debug", on=list(hosts))
+    follow("guides/plugins.md", hosts, start="## Hooks", end="## Try and debug", on=list(hosts))
     follow("guides/plugins.md", hosts, start="## Install it", end="## Settings", on=list(hosts))
 
     follow("start/systemd.md", hosts, end="After a restart")
