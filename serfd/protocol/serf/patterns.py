@@ -114,6 +114,8 @@ def rpc_matcher(pattern: str) -> Callable[[str], bool]:
     encoded = _checked(pattern)
     if is_word(pattern):
         return pattern.__eq__
+    if pattern == ".*":  # every `serfctl query` sends this, so it must need no engine
+        return lambda value: "\n" not in value
     try:
         return _test(b"^" + encoded + b"$", whole=False)
     except ValueError as error:

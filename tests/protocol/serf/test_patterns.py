@@ -57,6 +57,13 @@ def test_a_pattern_is_found_anywhere_or_matches_the_whole_string(
     assert matcher(pattern, whole=whole)(value) is found
 
 
+def test_the_status_filter_of_a_plain_query_needs_no_engine():
+    values = ["", "alive", "a\nb", "a\n"]
+    matching = list(filter(rpc_matcher(".*"), values))
+    assert patterns._re2.cache_info().misses == 0
+    assert matching == list(filter(rpc_matcher("(?:.*)"), values))
+
+
 def test_serfs_rpc_anchors_only_the_first_and_the_last_alternative():
     values = ["web", "webmail", "mongodb", "cobweb", "dbus"]
     assert list(filter(rpc_matcher("web|db"), values)) == ["web", "webmail", "mongodb"]
