@@ -11,12 +11,10 @@ import re
 from collections.abc import Mapping, Sequence
 from html import escape
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy from cluster import Row
 
 import serfd
-
-if TYPE_CHECKING:
-    from cluster import Row
 
 ROOT = Path(__file__).resolve().parents[1]
 README = ROOT / "README.md"

@@ -9,12 +9,13 @@ from __future__ import annotations
 import gc
 import os
 import sys
+lazy from collections.abc import Callable
 
 from serfd.base import standard_files
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
+lazy from serfd.ctl import main as ctl
+lazy from serfd.daemon import early_signals
+lazy from serfd.daemon import main as daemon
+lazy from serfd.daemon.stop_deadline import end_after_verdict
 
 _NAMES = ("serf", "serfd", "serfctl")
 
@@ -25,22 +26,17 @@ def main() -> int:
     first = sys.argv[1] if len(sys.argv) > 1 else ""
     is_daemon = first == "agent" or (name not in ("serf", "serfctl") and first[:1] in ("", "-"))
     if is_daemon:
-        from serfd.daemon import early_signals
-
         # Keep signals pending until the daemon can handle them, even across `_use_utf8`.
         early_signals.hold()
     standard_files.open_closed()
     _use_utf8()
     if is_daemon:
         gc.disable()  # imports leave hardly any garbage; `lean_imports` enables it after the last
-        from serfd.daemon import main as daemon
-
         title = name if name in _NAMES else "serfd"
         return _run_to_exit(lambda: daemon.main(sys.argv[1:], title=title))
-    from serfd.ctl import main as ctl
-
+    command = ctl.main
     gc.freeze()  # so that no collection searches the imported modules, which delays the exit
-    return _run_to_exit(ctl.main)
+    return _run_to_exit(command)
 
 
 def _run_to_exit(command: Callable[[], int]) -> int:
@@ -54,8 +50,6 @@ def _run_to_exit(command: Callable[[], int]) -> int:
     finally:
         # Only a command that has imported the plugin loader can have run plugins.
         if "serfd.plugin_host.loader" in sys.modules:
-            from serfd.daemon.stop_deadline import end_after_verdict
-
             # This sets a deadline, at which the process ends with `status` despite any threads.
             end_after_verdict(status)
     return status

@@ -144,26 +144,9 @@ def _described(value: object) -> str:
 # From annotations to conversions.
 
 
-class _Unimported:
-    """Stands for a class that an annotation names, but that its module has not imported."""
-
-    def __class_getitem__(cls, _: object) -> type:
-        return cls
-
-
-def _hints(method: Any) -> dict[str, Any]:
-    """Return a method's type hints, with an `_Unimported` for each name that is not defined."""
-    unimported: dict[str, type] = {}
-    while True:
-        try:
-            return get_type_hints(method, localns=unimported)
-        except NameError as error:
-            unimported[str(error.name)] = type(str(error.name), (_Unimported,), {})
-
-
 def _parameters(method: Any) -> tuple[list[_Parameter], dict[str, _Parameter]]:
     """Return the parameters that can be given by position, and all parameters by name."""
-    hints = _hints(method)
+    hints = get_type_hints(method)
     title = method.__qualname__.removesuffix(".__init__").rpartition(".")[2]
     positional = []
     named = {}
@@ -309,12 +292,8 @@ def _choice(choices: Any, value: object) -> object:
 
 
 def _instance(kind: type, value: object) -> object:
-    """Accept an instance of a class. Of an `_Unimported` one, only the name is known."""
-    if issubclass(kind, _Unimported):
-        is_instance = any(base.__name__ == kind.__name__ for base in type(value).__mro__)
-    else:
-        is_instance = isinstance(value, kind)
-    if not is_instance:
+    """Accept an instance of a class."""
+    if not isinstance(value, kind):
         raise _Refused(value, f"an instance of {kind.__name__}")
     return value
 

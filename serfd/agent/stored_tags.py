@@ -3,7 +3,6 @@
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
@@ -12,9 +11,7 @@ from serfd.base.errors import CommandError
 from serfd.system.storage.state_file import StateFile
 from serfd.system.storage.tags_file import encode_tags_file
 from serfd.system.waiters import gathered, shielded
-
-if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.protocol.serf.node import Node
+lazy from serfd.protocol.serf.node import Node
 
 _Change = dict[str, str | None]
 """The new value of each tag that it names; None deletes the tag."""

@@ -6,14 +6,11 @@ A row is a map with `member`, `plugin`, `state` and `detail`; see docs/spec/outc
 from __future__ import annotations
 
 from collections import Counter
+lazy from collections.abc import Mapping, Sequence
 
 from serfd.base.text import escape_line
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    type Row = Mapping[str, str]
+type Row = Mapping[str, str]
 
 _SUMMARIES = {
     "succeeded": "Succeeded",

@@ -7,9 +7,7 @@ which therefore imports nothing.
 
 from __future__ import annotations
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
+lazy from collections.abc import Iterable
 
 SCRIPT_BACKLOG = "script-backlog"
 """The kind of the warning that runs wait behind a script without a time limit. That script may be

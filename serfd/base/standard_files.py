@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import TextIO
+lazy from contextlib import suppress  # would cost each command of serfctl 2 ms
+lazy from typing import TextIO
 
 EXIT_BROKEN_PIPE = 141
 """The status that a shell reports for SIGPIPE."""
@@ -29,8 +27,6 @@ def open_closed() -> None:
 
 def pass_on_no_others() -> None:
     """Keep child processes from inheriting any descriptor but stdin, stdout and stderr."""
-    from contextlib import suppress  # It would cost each command of serfctl 2 ms.
-
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2:
             with suppress(OSError):  # the directory itself is closed by now

@@ -4,10 +4,8 @@ An escaped string can neither forge another line nor control a terminal.
 """
 
 import codecs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+lazy from collections.abc import Iterable, Sequence
+lazy from difflib import get_close_matches
 
 SHOWN_MAX = 128
 """Characters of an untrusted name that the log shows."""
@@ -106,9 +104,6 @@ def nearest(name: str, known: "Iterable[str]", *, cutoff: float = 0.6) -> str:
 
     `cutoff` is the least similarity, from 0 to 1.
     """
-    # Imported here because only a mistake needs it, and the import takes some milliseconds.
-    from difflib import get_close_matches
-
     return next(iter(get_close_matches(name, list(known), 1, cutoff)), "")
 
 

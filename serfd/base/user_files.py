@@ -2,6 +2,8 @@
 
 import codecs
 import os
+lazy import pwd
+lazy import unicodedata
 
 SIZE_MAX = 1 << 20
 """The most bytes of a tags, keyring or secret file."""
@@ -73,8 +75,6 @@ def why_unreadable(error: Exception) -> str:
 
 def user_name(user: int) -> str:
     """Return the name of a user, or its number if it has no name."""
-    import pwd
-
     try:
         return pwd.getpwuid(user).pw_name
     except KeyError:
@@ -91,12 +91,10 @@ def _closed_part(path: str) -> str:
 
 def syntax_hint(text: str, at: int) -> str:
     """Name a common slip at the position of a JSON or TOML syntax error; empty if there is none."""
-    from unicodedata import name
-
     before = text[:at].rstrip()
     rest = text[at:]
     if not rest[:1].isascii():
-        return f" (found {name(rest[0], ascii(rest[0]))})"
+        return f" (found {unicodedata.name(rest[0], ascii(rest[0]))})"
     if rest.startswith(("//", "/*", "#")):
         return " (found a comment)"
     # A parser may point at the comma or behind it.

@@ -28,43 +28,40 @@ from .errors import (
     WrongToken,
 )
 from .tls_files import TlsFiles
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from .blocking import Client, Events, View, connect
-    from .refusals import (
-        AlreadyAnswered,
-        AuthenticationRequired,
-        DrainIncomplete,
-        InvalidFilter,
-        JoinFailed,
-        KeyCommandFailed,
-        LastInstance,
-        Leaving,
-        MonitorExists,
-        QueryClosed,
-        ReservedName,
-        TooLong,
-        UnknownLogLevel,
-        UnsupportedCommand,
-    )
-    from .values import (
-        Answer,
-        Coordinate,
-        Drain,
-        Dropped,
-        Event,
-        Instance,
-        Keys,
-        Member,
-        MemberEvent,
-        Plugin,
-        Query,
-        Reconnected,
-        Resource,
-        Resources,
-        UserEvent,
-    )
+lazy from .blocking import Client, Events, View, connect
+lazy from .refusals import (
+    AlreadyAnswered,
+    AuthenticationRequired,
+    DrainIncomplete,
+    InvalidFilter,
+    JoinFailed,
+    KeyCommandFailed,
+    LastInstance,
+    Leaving,
+    MonitorExists,
+    QueryClosed,
+    ReservedName,
+    TooLong,
+    UnknownLogLevel,
+    UnsupportedCommand,
+)
+lazy from .values import (
+    Answer,
+    Coordinate,
+    Drain,
+    Dropped,
+    Event,
+    Instance,
+    Keys,
+    Member,
+    MemberEvent,
+    Plugin,
+    Query,
+    Reconnected,
+    Resource,
+    Resources,
+    UserEvent,
+)
 
 __all__ = [
     "connect",
@@ -109,15 +106,3 @@ __all__ = [
     "UnknownLogLevel",
     "UnsupportedCommand",
 ]
-
-
-def __getattr__(name: str) -> object:
-    """Import a public name at its first use."""
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from . import blocking, refusals, values
-
-    home = next(module for module in (values, refusals, blocking) if hasattr(module, name))
-    found: object = getattr(home, name)
-    globals()[name] = found
-    return found

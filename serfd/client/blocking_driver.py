@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from select import POLLIN, poll
 from time import monotonic, sleep  # noqa: TID251 - a client that blocks is what its user asked for
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .dial import RECEIVE_SIZE, SIGNAL_DELAY_MAX, dial, write_failure
 from .errors import CannotConnect, SerfError
 from .link import Link
-
-if TYPE_CHECKING:
-    from .dial import Socket
+lazy from .dial import Socket
 
 
 def run[T](work: Coroutine[Any, Any, T]) -> T:

@@ -7,22 +7,17 @@ serfctl uses it directly, and importing it is a good part of the time that a `se
 from __future__ import annotations
 
 from collections import deque
+lazy from collections.abc import Callable, Iterator, Mapping
+lazy from typing import Any
 
 from . import commands
 from .commands import method
 from .dial import RECEIVE_SIZE, SIGNAL_DELAY_MAX, dial, login_hint, write_failure
 from .errors import ConnectionClosed, no_answer
 from .protocol import Protocol
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
-    from typing import Any
-
-    from .commands import Request
-    from .protocol import Message
-    from .tls_files import TlsFiles
-
+lazy from .commands import Request
+lazy from .protocol import Message
+lazy from .tls_files import TlsFiles
 
 RECORDS_EARLY_MAX = 512
 """Records kept while another request waits for its reply; further records are dropped, as Go's

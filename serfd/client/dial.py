@@ -8,18 +8,14 @@ from __future__ import annotations
 
 import _socket
 import os
+lazy from collections.abc import Iterator
+lazy from typing import Any
 
 from .errors import CannotConnect, RpcError
+lazy from .tls import TlsSocket
+lazy from .tls_files import TlsFiles
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
-
-    from .tls import TlsSocket
-    from .tls_files import TlsFiles
-
-    Socket = _socket.socket | TlsSocket
+type Socket = _socket.socket | TlsSocket
 
 RPC_PORT = 7373
 RPC_ADDR = f"127.0.0.1:{RPC_PORT}"
@@ -56,8 +52,6 @@ def dial(address: str, timeout: float, tls: TlsFiles | None) -> Socket:
     connection = _connect_tcp(host, port, timeout)
     if tls is None:
         return connection
-    from .tls import TlsSocket
-
     return TlsSocket(connection, address=address, host=host, files=tls)
 
 

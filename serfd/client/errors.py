@@ -5,11 +5,8 @@ Names in backticks are parameters of the client. `serfctl` prints its own option
 
 from __future__ import annotations
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
+lazy from collections.abc import Callable
+lazy from typing import Any
 
 TOKEN_ADVICE = "The agent requires its rpc_auth: pass it with `auth`."
 

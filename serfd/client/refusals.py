@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from .errors import TOKEN_ADVICE, Refused, RpcError
+lazy from typing import Any
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
+from .errors import TOKEN_ADVICE, Refused, RpcError
 
 
 class AuthenticationRequired(RpcError):

@@ -13,6 +13,7 @@ from .dial import network_text
 from .errors import CannotConnect, NoAnswer, RpcError, no_answer
 from .link import Inbox, Link, SessionDriver
 from .tls_files import TlsFiles
+lazy from .drains import result_of
 
 CONNECT_TIME_MAX = 10.0
 """Seconds that connecting may take, unless the client's timeout is shorter."""
@@ -84,8 +85,6 @@ class Session:
 
     async def _wait_for[Result](self, request: Request[Any, Result]) -> Result:
         """Return the result of a command that sends records. Others are served meanwhile."""
-        from .drains import result_of
-
         link, seq, inbox = await self.open(request, PROGRESS_MAX)
         try:
             waiting = result_of(request, link, inbox)

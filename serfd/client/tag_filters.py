@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
+lazy import re  # serfctl's other commands start faster without it
+lazy from collections.abc import Mapping
 
 _ANCHOR = r"\\[Az]|[$^]"
 _LITERAL = r"\\[^Az]|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^]\\])*\]"
@@ -17,8 +16,6 @@ def for_whole_values(tags: Mapping[str, str]) -> dict[str, str]:
 
 
 def _anchored(pattern: str) -> str:
-    import re  # serfctl's other commands start faster without it
-
     is_text = isinstance(pattern, str)  # agents also accept None and bytes
     if not is_text or re.search(_ANCHOR, re.sub(_LITERAL, "", pattern)):
         return pattern

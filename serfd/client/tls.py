@@ -10,15 +10,11 @@ from __future__ import annotations
 import os
 import socket
 import ssl
+lazy import _socket
+lazy from collections.abc import Callable
 
 from .errors import CannotConnect
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    import _socket
-    from collections.abc import Callable
-
-    from .tls_files import TlsFiles
+lazy from .tls_files import TlsFiles
 
 _NOT_YET_VALID = 9
 _EXPIRED = 10

@@ -6,11 +6,9 @@ The classes are plain because dataclasses would double the time that a small pro
 from __future__ import annotations
 
 from _socket import AF_INET, AF_INET6, inet_ntop
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any
+lazy from collections.abc import Mapping
+lazy from math import dist  # few programs need it
+lazy from typing import Any
 
 _MAPPED = b"\0\0\0\0\0\0\0\0\0\0\xff\xff"
 """The first bytes of an IPv4 address in IPv6 form."""
@@ -241,8 +239,6 @@ class Coordinate(Value):
 
     def distance(self, other: Coordinate) -> float:
         """Estimate the round-trip time in seconds between two members."""
-        from math import dist  # few programs need it
-
         raw = dist(self.vector, other.vector) + self.height + other.height
         adjusted = raw + self.adjustment + other.adjustment
         # In whole nanoseconds, and rounded as the agent does it.

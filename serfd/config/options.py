@@ -7,12 +7,11 @@ than everything else in a `serfctl members`.
 from __future__ import annotations
 
 import os
+lazy from collections.abc import Callable, Sequence
+lazy from shlex import quote
 
 from serfd.base.text import nearest
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+lazy from serfd.config.durations import parse_duration
 
 SECRET_OPTIONS = frozenset({"encrypt", "rpc-auth", "install", "use", "remove"})
 """The options of serfd and serfctl whose value is a key or a token."""
@@ -112,8 +111,6 @@ class Parsed:
         text = self.text(name)
         if not text:
             return default
-        from serfd.config.durations import parse_duration
-
         try:
             return parse_duration(text, signed=True)
         except ValueError:
@@ -236,8 +233,6 @@ def _indent(text: str) -> str:
 
 def as_config_option(argument: str) -> str:
     """Return `--config FILE` or `--config-dir DIR` as a hint for a stray argument, if it fits."""
-    from shlex import quote
-
     if os.path.isdir(argument):
         return f"--config-dir {quote(argument)}"
     if argument.endswith((".toml", ".json")) or os.path.isfile(argument):

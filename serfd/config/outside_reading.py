@@ -8,17 +8,13 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from serfd.base import user_files
 from serfd.base.errors import ConfigError, UnavailableError
-from serfd.config.outside import FROM_ENV, OUTSIDE_TABLES, OutsideText
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from serfd.config.outside import Variables
+from serfd.config.outside import FROM_ENV, OUTSIDE_TABLES, OutsideText, Variables
 
 _PROTECTIONS = ("encrypt_key", "keyring_file", "rpc_auth")
 """The settings whose variable may not be optional (`"NAME?"`)."""

@@ -9,14 +9,11 @@ from __future__ import annotations
 import json
 import math
 import re
+lazy from collections.abc import Mapping
+lazy from typing import Any
 
 from serfd.base.user_files import check_value_count, syntax_hint
 from serfd.config.unknown_keys import all_of, hint
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any
 
 KEYS: Mapping[str, type] = {
     **dict.fromkeys(

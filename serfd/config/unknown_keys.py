@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import re
+lazy from collections.abc import Callable, Collection, Sequence
 
 from serfd.base.text import cut, nearest
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
-
 
 NAMED_MAX = 20
 """The most unknown keys that one error names; it counts the others."""

@@ -7,10 +7,10 @@ that; every limit below was measured with `python -X importtime`.
   `serfd.protocol.serf`, `serfd.hooks`): an import contract in .importlinter forbids them.
 - None of the slow modules of the standard library when the program starts: `typing`,
   `dataclasses`, `enum`, `re`, `socket`, `ssl`, `argparse`, `pathlib` take as long as a whole
-  `serfctl members`. Hence `TYPE_CHECKING = False` instead of typing's, classes with `__slots__`
-  instead of dataclasses, constants without `Final`, `_socket`, and `serfd.config.options`.
+  `serfctl members`. Hence lazy imports for annotations, classes with `__slots__` instead of
+  dataclasses, constants without `Final`, `_socket`, and `serfd.config.options`.
 - A module that only some commands or only an error needs (json, difflib, ssl, each module of
-  `serfd.ctl.commands`) is imported where it is used.
+  `serfd.ctl.commands`) is imported lazily.
 
 Words:
 

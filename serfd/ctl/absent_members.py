@@ -6,17 +6,14 @@ job's `tags`, and the agent says whom those select, since serfctl has no matcher
 
 from __future__ import annotations
 
+lazy from collections.abc import Collection, Mapping
+
 from serfd.client.envelopes import envelope
 from serfd.client.errors import Refused, SerfError
 from serfd.ctl.choosing import chosen_members
 from serfd.ctl.invocation import connect
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
-
-    from serfd.client.connection import Connection
-    from serfd.config.options import Parsed
+lazy from serfd.client.connection import Connection
+lazy from serfd.config.options import Parsed
 
 _EVERYBODY = {"role": "(?s).*"}
 """Matches every member, because a missing tag counts as empty."""

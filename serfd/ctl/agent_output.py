@@ -5,16 +5,13 @@
 
 from __future__ import annotations
 
+lazy from collections.abc import Mapping, Sequence
+lazy from typing import Any
+
 from serfd.base.text import escape_line
 from serfd.ctl.output import address_text, columns, json_text, lines_text, member_name
 from serfd.ctl.service_output import is_unwell, maintenance_of, service_rows, services_of
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
-
-    from serfd.client.connection import Connection
+lazy from serfd.client.connection import Connection
 
 HEALTH_SCORE_FINE = 2
 """The highest score of a healthy agent: other members that fail raise it for a moment."""

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+lazy from collections.abc import Callable, Collection
 
-    from serfd.config.options import Option
-    from serfd.ctl.command_table import Command
-
+lazy from serfd.config.options import Option
+lazy from serfd.ctl.command_table import Command
 
 _MEMBER_PLACEHOLDER = "NODE"
 

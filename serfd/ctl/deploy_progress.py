@@ -9,17 +9,13 @@ from __future__ import annotations
 import json
 import shlex
 from hashlib import sha256
+lazy from collections.abc import Container, Mapping
+lazy from typing import Any
 
 from serfd.base.text import escape_line
 from serfd.ctl.job_secret import opened, sealed
 from serfd.ctl.output import member_name, payload_text
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Container, Mapping
-    from typing import Any
-
-    from serfd.config.options import Parsed
+lazy from serfd.config.options import Parsed
 
 PROGRESS = "run-progress"
 """The name of the user events about a deploy."""

@@ -8,14 +8,10 @@ from __future__ import annotations
 
 import hmac
 import os
+lazy from collections.abc import Iterable, Mapping
 
 from serfd.ctl.invocation import read_secret, variable
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from serfd.config.options import Parsed
+lazy from serfd.config.options import Parsed
 
 _LINE_ENDS = ("", "\n", "\r\n", "\n\n", "\r\n\n", "\r\n\r\n", "\r")
 """What may follow the secret in a member's configuration, as when a template has pasted a file.

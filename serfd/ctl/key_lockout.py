@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
+lazy from collections.abc import Mapping
+lazy from typing import Any
+
 from serfd.client import commands
 from serfd.client.errors import RpcError
 from serfd.ctl.invocation import CommandFailure, render
 from serfd.ctl.output import failures_text, member_name
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any
-
-    from serfd.client.connection import Connection
+lazy from serfd.client.connection import Connection
 
 
 def check_use(client: Connection) -> None:

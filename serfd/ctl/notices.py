@@ -11,18 +11,14 @@ import re
 from fnmatch import fnmatchcase
 from itertools import pairwise
 from shlex import quote
+lazy from collections.abc import Collection, Iterable, Mapping, Sequence
+lazy from typing import Any
 
 from serfd.base.address import is_port, split_address
 from serfd.base.text import nearest, some_names
 from serfd.ctl.output import address_text, member_name
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
-    from typing import Any
-
-    from serfd.client.connection import Connection
-    from serfd.config.options import Parsed
+lazy from serfd.client.connection import Connection
+lazy from serfd.config.options import Parsed
 
 _STATUSES = ("alive", "leaving", "left", "failed")
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from _socket import AF_INET6, inet_ntoa, inet_ntop
 from time import gmtime, localtime, strftime
+lazy from collections.abc import Iterable, Mapping, Sequence
+lazy from json import dumps
+lazy from json.encoder import encode_basestring
+lazy from typing import Any
 
 from serfd.base.address import unmap_ipv4
 from serfd.base.text import escape_line, escape_lines
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-    from typing import Any
 
 
 def address_text(member: Mapping[str, Any]) -> str:
@@ -222,8 +221,6 @@ def log_json(record: Mapping[str, Any]) -> str:
 
 def json_text(value: object) -> str:
     """Format indented JSON as Go does; characters that could control a terminal are escaped."""
-    from json import dumps
-    from json.encoder import encode_basestring
 
     # json.dumps(indent=2) returns the same but takes three times as long: with 5,000 members, that
     # would be half of the command's time.
@@ -243,8 +240,6 @@ def json_text(value: object) -> str:
 
 def _json_line(value: object) -> str:
     """Format JSON as `json_text`, but on one line."""
-    from json import dumps
-
     return dumps(value, ensure_ascii=False).translate(_JsonEscapes()) + "\n"
 
 

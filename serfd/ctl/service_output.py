@@ -6,16 +6,13 @@ names neither, of the whole node. `status` is what `serfctl status` prints as JS
 
 from __future__ import annotations
 
+lazy from collections.abc import Mapping, Sequence
+lazy from typing import Any
+
 from serfd.base.text import escape_line, some_names
 from serfd.client.errors import Refused
 from serfd.ctl.output import member_name
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
-
-    from serfd.client.connection import Connection
+lazy from serfd.client.connection import Connection
 
 SERVICES_SHOWN = 10
 """Services, and instances in maintenance on this node, that get a row each."""

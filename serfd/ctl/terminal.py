@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import os
+lazy from collections.abc import Mapping, Sequence
+lazy from typing import Any
 
 from serfd.base.text import escape_line
 from serfd.ctl.output import aligned, member_name, member_rows
 from serfd.ctl.service_output import unwell_instances
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
 
 _HEADINGS = ("NAME", "ADDRESS", "STATUS", "TAGS", "PROTOCOL", "RANGE")
 _SERVICES_TAG = "svc~"

@@ -1,5 +1,7 @@
 """Fits the rows of `serfctl status` into a terminal, and keeps their commands fit for copying."""
 
+lazy import re  # slow to import, and a healthy agent has no long row
+
 _HEADING = r"(?:\S[^:]*:)? *"
 """Matches the heading of a row, such as `Error:`, and the spaces up to its value."""
 _UNBROKEN = r"""(?x)
@@ -28,8 +30,6 @@ def wrapped(text: str, width: int) -> str:
 
 
 def _row(row: str, width: int) -> str:
-    import re  # slow to import, and a healthy agent has no long row
-
     heading: str = re.findall(_HEADING, row)[0]
     lines: list[str] = []
     for piece in re.findall(_UNBROKEN, row[len(heading) :]):

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from serfd.base.problems import NodeProblem, ProblemSet, Report
 from serfd.plugin_host.loading.drop_ins import FOLDER, PLUGIN_NAME, Refusal
-
-if TYPE_CHECKING:
-    from serfd.plugin_host.loader import LoadedPlugin
+lazy from serfd.plugin_host.loader import LoadedPlugin
 
 _log = logging.getLogger("serfd.agent")
 

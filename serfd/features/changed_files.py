@@ -15,6 +15,7 @@ from serfd.agent.reminder import Reminder
 from serfd.config.outside import OutsideText, outside_texts
 from serfd.config.settings import Config, reloadable_settings
 from serfd.system.waiters import shielded
+lazy from serfd.config.outside_reading import read_value
 
 LOOK_TIME_MAX = 1.0
 """Seconds for which a status waits for the files."""
@@ -45,8 +46,6 @@ class ChangedFiles:
 
 
 def _notes(texts: Sequence[OutsideText]) -> list[Reminder]:
-    from serfd.config.outside_reading import read_value
-
     notes = []
     for text in texts:
         with suppress(OSError, ValueError):  # a secret may be removed on purpose, once it is read

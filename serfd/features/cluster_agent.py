@@ -1,31 +1,27 @@
 """`FullClusterAgent`: the methods of the optional features that plugins and programs share."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
 from serfd.agent.arguments import checks_arguments
 from serfd.agent.cluster_view import ClusterAgent
-from serfd.features import services
 from serfd.features.services.drain.order_messages import MaintenanceOrder
+from serfd.features.services.withdrawals import Withdrawal
 from serfd.features.status.overview.cluster_status import ClusterStatus
-
-if TYPE_CHECKING:
-    from serfd.features.agent import FullAgent
-    from serfd.features.services.drain.drain_state import DrainState
-    from serfd.features.services.withdrawals import Withdrawal
+lazy from serfd.features.agent import FullAgent
+lazy from serfd.features.services.drain.drain_state import DrainState
+lazy from serfd.features.services.registry import Registry
 
 
 @checks_arguments
 class FullClusterAgent(ClusterAgent):
     """Adds this node's services, drains and the cluster's status. It wraps a `FullAgent`."""
 
-    if TYPE_CHECKING:
-        _agent: FullAgent
+    _agent: "FullAgent"
 
     @property
-    def registry(self) -> "services.Registry":
+    def registry(self) -> "Registry":
         """The `Registry` of this node's service instances, checks and maintenance."""
         return self._agent.registry
 

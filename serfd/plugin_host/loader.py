@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any, Final
 
 from msgspec import structs
 
@@ -45,12 +45,10 @@ from serfd.plugin_host.loading.finding import (
 from serfd.plugin_host.loading.options import PluginOptions, read_options, split_table
 from serfd.plugin_host.loading.tls_files import check_tls_files, names_tls_files
 from serfd.plugin_host.loading.traits import declared_traits
-
-if TYPE_CHECKING:  # `plugin_host/child/` is imported only by a daemon that has such plugins
-    from serfd.plugin_host.child.process import Spawn
-    from serfd.plugin_host.child.supervisor import Child
-    from serfd.plugin_host.child.template import Template
-
+lazy from serfd.plugin_host.child.process import Spawn
+lazy from serfd.plugin_host.child.stand_in import build_in
+lazy from serfd.plugin_host.child.supervisor import Child
+lazy from serfd.plugin_host.child.template import Template
 
 LOAD_TIME = 30.0
 """The fewest seconds that a plugin gets for its import or `__init__`, without a `load_timeout`."""
@@ -179,7 +177,7 @@ class Loader:
     """The plugins that have failed, and so are built again even if nothing has changed."""
     bundled: Path | None = None
     """The directory of the plugins that come with serfd."""
-    spawn: Spawn | None = None
+    spawn: Final["Spawn | None"] = None
     """Starts a plugin's own process; by default a real one."""
     refused: Callable[[Refusal], None] | None = None
     """Gets each file of `drop_in_dir` that cannot be loaded. Such a file is then left out, or its
@@ -397,8 +395,6 @@ class Loader:
     async def _prepare_child(
         self, found: Found, table: Mapping[str, Any], options: PluginOptions
     ) -> Child:
-        from serfd.plugin_host.child.supervisor import Child
-
         hook_timeout = max(self.config.hook_timeout, options.hook_timeout or 0)
         load_max = self.config.load_timeout or max(LOAD_TIME, hook_timeout)
         child = Child(found, table, options, self.agent, self._state_root, self.spawn, load_max)
@@ -411,8 +407,6 @@ class Loader:
 
         Simulated processes have none, and for a single process a fork would only cost time.
         """
-        from serfd.plugin_host.child.template import Template
-
         if self.spawn is not None or not self._may_fork:
             return None
         if self._template is None:
@@ -431,8 +425,6 @@ class Loader:
             return checked
         agent = PluginAgent(self.agent, checked.found.name, self._state_root)
         if not isinstance(checked, Prepared):
-            from serfd.plugin_host.child.stand_in import build_in
-
             return await build_in(checked, agent, blocking=self._blocking)
         with _naming_outdated_package(checked.found):
             return build(checked, agent)

@@ -10,19 +10,7 @@ Words:
     table  a plugin's section of the configuration
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from serfd.testing.cluster import SerfCluster
-    from serfd.testing.log import HookFailed
+lazy from serfd.testing.cluster import SerfCluster
+lazy from serfd.testing.log import HookFailed
 
 __all__ = ["SerfCluster", "HookFailed"]
-
-_HOMES = {"SerfCluster": "serfd.testing.cluster", "HookFailed": "serfd.testing.log"}
-
-
-def __getattr__(name: str) -> object:
-    if name not in _HOMES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(_HOMES[name]), name)

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from serfd.testing import SerfCluster
+lazy from serfd.testing import SerfCluster
 
 
 @pytest.fixture
@@ -23,8 +22,6 @@ def serf_cluster(request: pytest.FixtureRequest) -> Iterator[Callable[..., SerfC
     The arguments are those of `serfd.testing.SerfCluster`. The plugins stop when the test ends,
     before `monkeypatch` undoes its changes.
     """
-    from serfd.testing import SerfCluster
-
     # Fixtures end in reverse order. Plugins still act while the members stop, for example when a
     # lease moves, and must not reach the real provider then.
     request.getfixturevalue("monkeypatch")

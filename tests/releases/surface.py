@@ -93,7 +93,7 @@ def words_in_code(text):
 def names():
     for name in MODULES:
         module = import_module(f"serfd.{name}")
-        for each in getattr(module, "__all__", None) or " ".join(module._HOMES.values()).split():
+        for each in module.__all__:
             yield from described(f"{module.__name__}.{each}", getattr(module, each))
     # Plugins reach these through the agent. Only the methods in the reference are public.
     reference = "".join(page.read_text() for page in ROOT.glob("docs/reference/plugin-api*.md"))

@@ -6,17 +6,14 @@ A member that was down at a deploy's start is left out; with `converge`, it catc
 from __future__ import annotations
 
 import time
+lazy from collections.abc import Iterator, Mapping
+lazy from typing import Any
 
 from serfd.base.text import escape_line, some_names
 from serfd.ctl.invocation import Misuse, connect, render, wants_json
 from serfd.ctl.output import columns, json_text
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-    from typing import Any
-
-    from serfd.config.options import Parsed
+lazy from serfd.config.options import Parsed
+lazy from serfd.ctl.commands.stop_deploy import stop_deploy
 
 _REMARK_BY_STATE = {
     "current": "",
@@ -31,8 +28,6 @@ def deploys(given: Parsed) -> str:
     """Ask all members for their versions, and list those with the last deploys."""
     as_json = wants_json(given)
     if "stop" in given.values:
-        from serfd.ctl.commands.stop_deploy import stop_deploy
-
         return stop_deploy(given)
     if given.arguments[1:]:
         raise Misuse("At most one service may be specified.")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+lazy from collections.abc import Mapping, Sequence
+lazy from typing import Any
 
 from serfd.base.text import escape_line
 from serfd.client.commands import Request
@@ -18,13 +20,7 @@ from serfd.ctl.invocation import (
     with_notice,
 )
 from serfd.ctl.output import columns, json_text, local_time_text, utc_time_text
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
-
-    from serfd.config.options import Parsed
+lazy from serfd.config.options import Parsed
 
 ENTRIES = 1000
 """The most entries that `history` shows without -limit."""

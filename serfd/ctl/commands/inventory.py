@@ -8,18 +8,14 @@ Ansible could misread is left out.
 from __future__ import annotations
 
 import gc
+lazy from collections.abc import Mapping, Sequence
+lazy from typing import Any
 
 from serfd.base.text import shown
 from serfd.client import commands
 from serfd.ctl.invocation import CommandFailure, Misuse, complain, connect, parse_tags, render
 from serfd.ctl.output import address_text, json_text, member_name
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
-
-    from serfd.config.options import Parsed
+lazy from serfd.config.options import Parsed
 
 ALL_MEMBERS = "serf"
 """The group of all members in the inventory."""

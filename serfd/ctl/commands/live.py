@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 from time import strftime
+lazy from collections.abc import Iterator
+lazy from typing import Any
 
 from serfd.client.commands import CHANGES
 from serfd.client.errors import ConnectionClosed
 from serfd.ctl.invocation import CommandFailure, agent_errors, connect, render, say, wants_json
 from serfd.ctl.output import change_json, change_text, event_json, event_text, log_json, log_text
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
-
-    from serfd.client.connection import Connection
-    from serfd.config.options import Parsed
+lazy from serfd.client.connection import Connection
+lazy from serfd.config.options import Parsed
 
 
 def monitor(given: Parsed) -> str:

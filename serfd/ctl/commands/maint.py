@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import os
 import sys
+lazy from collections.abc import Mapping
+lazy from typing import Any
 
 from serfd.base.text import escape_line
 from serfd.client import commands
@@ -23,14 +25,8 @@ from serfd.ctl.invocation import (
     with_notice,
 )
 from serfd.ctl.output import json_text
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any
-
-    from serfd.client.commands import Request
-    from serfd.config.options import Parsed
+lazy from serfd.client.commands import Request
+lazy from serfd.config.options import Parsed
 
 
 def maint(given: Parsed) -> str:

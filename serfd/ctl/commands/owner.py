@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+lazy from collections.abc import Mapping, Sequence
+lazy from typing import Any
 
 from serfd.base.text import escape_line, some_names
 from serfd.client.commands import MOVE_TIMEOUT, move_resource, resources
@@ -10,13 +12,7 @@ from serfd.client.errors import RpcError
 from serfd.client.protocol import UNSUPPORTED_COMMAND
 from serfd.ctl.invocation import CommandFailure, Misuse, connect, render, say, wants_json
 from serfd.ctl.output import columns, json_text, lines_text, local_time_text, utc_time_text
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
-
-    from serfd.config.options import Parsed
+lazy from serfd.config.options import Parsed
 
 NAMES_MAX = 8
 """Members that `serfctl owner` names in a note on those that it could not ask."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from contextlib import suppress
+lazy from collections.abc import Collection, Mapping
+lazy from typing import Any
 
 from serfd.base.text import escape_line, some_names
 from serfd.client import commands
@@ -25,14 +27,8 @@ from serfd.ctl.invocation import (
     with_notice,
 )
 from serfd.ctl.output import answer_text, json_text, member_name, payload_text
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
-    from typing import Any
-
-    from serfd.client.connection import Connection
-    from serfd.config.options import Parsed
+lazy from serfd.client.connection import Connection
+lazy from serfd.config.options import Parsed
 
 SILENT_SHOWN = 50
 """The most members that are named as living but silent, and likewise as down."""

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import sys
+lazy from collections.abc import Mapping, Sequence
+lazy from typing import Any
 
 from serfd.base.text import escape_line
 from serfd.client.values import Instance
 from serfd.ctl.invocation import Misuse, complain, connect, render, wants_json
 from serfd.ctl.output import aligned, json_text
 from serfd.ctl.terminal import table, wants_colour
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
-
-    from serfd.config.options import Parsed
+lazy from serfd.config.options import Parsed
 
 _HEADINGS = ("SERVICE", "NODE", "HEALTH", "ADDRESS", "ID", "TAGS")
 

@@ -6,19 +6,15 @@ The request is a query, signed with the secret of the plugin `runner`, if there 
 from __future__ import annotations
 
 import json
+lazy from collections.abc import Mapping
+lazy from typing import Any
 
 from serfd.base.text import escape_line
 from serfd.client.commands import query
 from serfd.ctl.invocation import CommandFailure, Misuse, connect, render, say, wants_json
 from serfd.ctl.job_secret import author, given_secret, sealed, secret_hint
 from serfd.ctl.output import json_text, payload_text
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any
-
-    from serfd.config.options import Parsed
+lazy from serfd.config.options import Parsed
 
 STOP = "run-stop"
 """The name of the query."""

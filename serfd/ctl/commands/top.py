@@ -17,6 +17,8 @@ from textwrap import wrap
 from threading import Event, Thread
 from time import monotonic, strftime
 from typing import NamedTuple
+lazy from collections.abc import Mapping, Sequence
+lazy from typing import Any
 
 from serfd.base.text import cut, escape_line
 from serfd.client.commands import CHANGES, resources
@@ -27,14 +29,8 @@ from serfd.ctl.invocation import CommandFailure, connect, render, say
 from serfd.ctl.output import change_text, columns, member_name, member_rows
 from serfd.ctl.service_output import instances_of, service_rows
 from serfd.ctl.terminal import health_of, table, wants_colour, with_health
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
-
-    from serfd.client.connection import Connection
-    from serfd.config.options import Parsed
+lazy from serfd.client.connection import Connection
+lazy from serfd.config.options import Parsed
 
 INTERVAL = 1.0
 """Seconds between two questions to the agent."""

@@ -12,6 +12,9 @@ from serfd.config.settings import Config
 from serfd.features.failover.resources.groups import Groups, NoLeaderError
 from serfd.plugin_host.loader import LoadedPlugin, prepare_all
 
+# Failover takes 3 MiB, which a configuration without resources does not need.
+lazy from serfd.features.failover.resources.settings import ResourceSettings
+
 
 class _Resource(Struct):
     plugin: str
@@ -71,7 +74,4 @@ def _resources_of(plugin: LoadedPlugin, config: Config) -> Iterator[_Resource]:
 
 
 def _is_resource(table: object) -> bool:
-    # Failover takes 3 MiB, which a configuration without resources does not need.
-    from serfd.features.failover.resources.settings import ResourceSettings
-
     return isinstance(table, ResourceSettings)

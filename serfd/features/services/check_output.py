@@ -1,14 +1,11 @@
 """Tells other members why an instance of this node does not pass. Gossip has only its health."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from serfd.agent.asking import Topic
 from serfd.events import health_in
 from serfd.features.services.definitions import NODE
-
-if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.features.services.registry import Registry
+lazy from serfd.features.services.registry import Registry
 
 CHECK_OUTPUT = Topic("/check", str, str)
 """The question is the id of an instance, and the answer what `output_of` returns."""

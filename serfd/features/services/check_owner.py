@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred
 
@@ -18,8 +18,8 @@ from serfd.config.durations import Seconds
 from serfd.system.subprocesses.process import ProcessResult, inherited_environment
 from serfd.system.timer import call_later
 
-if TYPE_CHECKING:
-    from serfd.features.services.checks.rounds import Rounds
+# With the HTTP client, checks add 0.15 MiB and a tenth to the time of a start.
+lazy from serfd.features.services.checks.rounds import Rounds
 
 Record: TypeAlias = Callable[[str, str], None]
 """Adds an entry to the history: its kind and its text."""
@@ -47,9 +47,6 @@ class NodeCheckOwner:
 
     def rounds(self, changed: Callable[[str], None], *, rate: float, file: Path | None) -> "Rounds":
         """Return new `Rounds` of this owner."""
-        # Only now: with the HTTP client, checks add 0.15 MiB and a tenth to the time of a start.
-        from serfd.features.services.checks.rounds import Rounds
-
         return Rounds(self, changed, rate=rate, file=file)
 
     def count(self, name: str, by: float = 1) -> None:

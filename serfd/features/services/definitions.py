@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Self, TypeAlias
+from typing import NamedTuple, Self, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -12,9 +12,7 @@ from serfd.base.text import is_printable
 from serfd.config.checks import has_only_path
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.protocol.wire.portable_text import escaped
-
-if TYPE_CHECKING:
-    from serfd.features.services.checks.plan import CheckPlan
+lazy from serfd.features.services.checks.plan import CheckPlan
 
 NODE = ""
 """Stands for the whole node where the id of an instance is expected."""
@@ -180,10 +178,6 @@ class Definitions(NamedTuple):
             checks[check] = DefinedCheck(instance, settings, plan)
 
     def _plan(self, instance: str, check: ServiceCheck, *, needs_extras: bool) -> "CheckPlan":
-        # The import is late because checks, with their HTTP client, take 0.15 MiB and make serfd's
-        # start a tenth slower.
-        from serfd.features.services.checks.plan import CheckPlan
-
         given = check
         if has_only_path(given):
             check = replace(given, http=_LONGEST_ORIGIN + given.http)

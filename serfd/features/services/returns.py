@@ -5,7 +5,7 @@ The `Registry` calls `review` after it has updated the statuses of the checks.
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import filterfalse
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -21,9 +21,7 @@ from serfd.features.services.withdrawals import (
     is_undrained,
     is_until_restart,
 )
-
-if TYPE_CHECKING:
-    from serfd.features.services.checks.rounds import Rounds
+lazy from serfd.features.services.checks.rounds import Rounds
 
 PROVIDERS_WAIT = 120.0
 """Seconds after serfd's start for which the node's return waits for a plugin's first instances.

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, gatherResults
@@ -24,9 +24,8 @@ from serfd.features.services.maintenance import Maintenance
 from serfd.features.services.node_checks import NodeChecks
 from serfd.features.services.node_health import MAINTENANCE, NodeHealth
 from serfd.features.services.registrations import Registrations
-
-if TYPE_CHECKING:
-    from serfd.features.services.checks.rounds import Rounds
+lazy from serfd.features.services.checks.plan import target_of  # loads the HTTP client
+lazy from serfd.features.services.checks.rounds import Rounds
 
 _METRICS = {
     "checks": "services.checks",
@@ -295,10 +294,6 @@ class Checks:
 
     def passing_targets(self) -> list[tuple[str, str, int]]:
         """Return the instance's id, the host and the port of each passing check that connects."""
-        from serfd.features.services.checks.plan import (
-            target_of,  # not at the start: it loads the HTTP client
-        )
-
         targets: list[tuple[str, str, int]] = []
         for check, (instance, _, plan) in self._defined.items():
             if self.statuses[check] is not Health.PASSING:

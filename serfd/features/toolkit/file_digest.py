@@ -5,6 +5,7 @@ in the digits.
 """
 
 import re
+lazy from hashlib import sha256  # loads OpenSSL, 3.7 MiB, which a small plugin does not need
 
 BLANK = b"serfd-digest-0000000000000000"
 
@@ -29,8 +30,6 @@ class Digests:
         The digest covers `old` too. Otherwise, if a file went from A to B and back to A, a program
         that still ran A while it loaded B would seem to be up to date.
         """
-        from hashlib import sha256  # loads OpenSSL, 3.7 MiB, which a small plugin does not need
-
         blank = _DIGEST.sub(BLANK, new)
         key = sha256(blank).digest()
         found = None

@@ -9,7 +9,8 @@ import re
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+lazy from ssl import SSLContext
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.error import ConnectError
@@ -26,9 +27,6 @@ from serfd.system.http.fetch import Request, fetch
 from serfd.system.subprocesses.command import Command, argv_of
 from serfd.system.subprocesses.process import as_one_line, last_lines
 from serfd.system.timer import Timer
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
 
 ASK_AGAIN = Backoff(first=0.05, longest=2.0)
 """The growing pauses, in seconds, between questions to a program that has not shown the file."""

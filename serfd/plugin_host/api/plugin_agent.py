@@ -6,7 +6,6 @@ out `add_reader`, connect the host with `serfd.features`.
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, succeed
 
@@ -21,11 +20,10 @@ from serfd.features.status.problem_feed.member_problems import MemberProblems
 from serfd.plugin_host.api.core_agent import CorePluginAgent
 from serfd.plugin_host.interpreter.unawaited import reports_unawaited_failures
 from serfd.protocol.wire.ballots import Ballot, Vote
-
-if TYPE_CHECKING:
-    from serfd.features.agent import FullAgent
-    from serfd.features.failover.operations.resources import Resources
-    from serfd.features.services.drain.drain_state import MaintenanceChange
+lazy from serfd.features.agent import FullAgent
+lazy from serfd.features.failover.operations.resources import Resources
+lazy from serfd.features.services.drain.drain_state import MaintenanceChange
+lazy from serfd.plugin_host.api.plugin_reader import PluginReader
 
 log = logging.getLogger("serfd.hooks.hook_caller")
 
@@ -41,8 +39,7 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
     list, pairs for a dict, and None for empty defaults.
     """
 
-    if TYPE_CHECKING:
-        _agent: FullAgent
+    _agent: "FullAgent"
 
     _count_failure: Callable[[str], None] | None = None
     """Counts an error of the plugin; the host sets it before the plugin starts."""
@@ -117,8 +114,6 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
         """
 
         def begin() -> Callable[[], None]:
-            from serfd.plugin_host.api.plugin_reader import PluginReader
-
             return PluginReader(self, self._agent.readers, apply, service).stop
 
         def end() -> None:

@@ -5,7 +5,7 @@ through a `Step`, so that its errors and its time count like those of a hook.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, gatherResults
@@ -19,9 +19,7 @@ from serfd.plugin_host.hook_calls import HookCall
 from serfd.protocol.effects import Address
 from serfd.system.net.load_tls import load_tls
 from serfd.system.net.ports import Opener, OpenPort, Received
-
-if TYPE_CHECKING:
-    from serfd.system.net.server_tls import ServerTls
+lazy from serfd.system.net.server_tls import ServerTls
 
 _DATAGRAM = HookCall("a datagram")
 _CONNECTED = HookCall("a new connection")

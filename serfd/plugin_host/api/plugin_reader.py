@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
-from typing import TYPE_CHECKING
+from typing import Final
 
 from twisted.internet.defer import CancelledError, Deferred
 
@@ -18,9 +18,7 @@ from serfd.config.redaction import redacted
 from serfd.features.services.drain.drain_state import MaintenanceChange
 from serfd.plugin_host.api.core_agent import CorePluginAgent
 from serfd.protocol.wire.drain_messages import Apply, Outcome
-
-if TYPE_CHECKING:
-    from serfd.features.services.drain.readers import Readers
+lazy from serfd.features.services.drain.readers import Readers
 
 RETRY = 1.0
 """Seconds until a function that has raised an exception is called again."""
@@ -31,7 +29,7 @@ class PluginReader:
     """A reader that a plugin has added with `add_reader`; `apply` is the plugin's function."""
 
     _agent: CorePluginAgent
-    _readers: "Readers"
+    _readers: Final["Readers"]
     _apply: Callable[[MaintenanceChange], Awaitable[object] | None]
     _service: str
 

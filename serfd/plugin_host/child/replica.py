@@ -7,16 +7,14 @@ agree.
 
 from collections.abc import Callable, Iterable, Mapping
 from threading import RLock
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 
 from serfd.agent.view.catalog import ServiceRule
 from serfd.agent.view.watches import Watch, Watches
 from serfd.events import Member, Trust
-
-if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.agent.agent import Agent
+lazy from serfd.agent.agent import Agent
 
 
 class Update(NamedTuple):

@@ -10,7 +10,8 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
+lazy from importlib.metadata import EntryPoint
 
 from msgspec import Struct, structs
 from pluggy import HookimplMarker
@@ -39,9 +40,6 @@ from serfd.plugin_host.loading.plugin_folders import (
     stamps_of,
 )
 from serfd.plugin_host.loading.traits import ORDINARY, Traits
-
-if TYPE_CHECKING:
-    from importlib.metadata import EntryPoint
 
 _SERVED_BY = {
     "docker": "containers", "podman": "containers", "haproxy": "template", "nginx": "template",

@@ -9,10 +9,7 @@ import sys
 from contextlib import suppress
 from importlib.machinery import PathFinder
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from importlib.metadata import EntryPoint
+lazy from importlib.metadata import EntryPoint, entry_points
 
 ENTRY_POINTS = "serfd.plugins"
 """The entry point group in which installed packages offer plugins."""
@@ -22,8 +19,6 @@ def offered_plugins() -> "list[EntryPoint]":
     """Return the entry points of the plugins in installed packages."""
     if not may_have_entry_points(ENTRY_POINTS):
         return []
-    from importlib.metadata import entry_points
-
     return list(entry_points(group=ENTRY_POINTS))
 
 

@@ -5,13 +5,10 @@ inherit it. Whatever is public here is therefore public for plugins and applicat
 """
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from serfd.events import Member, Status, Trust
 from serfd.protocol.serf.coordinates import Coordinate
-
-if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.protocol.serf.serf_layer import SerfLayer
+lazy from serfd.protocol.serf.serf_layer import SerfLayer
 
 
 class NodeView:

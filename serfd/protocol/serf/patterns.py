@@ -13,6 +13,7 @@ from typing import Any
 
 from serfd.base.bounded import BoundedMap
 from serfd.base.limits import Bucket, Rates
+lazy from serfd.protocol.serf.rust_regex import compile_rewritten, rewritten
 
 PATTERN_MAX = 1024
 """Bytes of a pattern."""
@@ -162,8 +163,6 @@ def _compile_costs(pattern: bytes) -> Iterator[float]:
     yield first
     text = pattern.decode("utf-8", "replace")
     if not (is_word(text) or _is_anchored_word(text)) and _re2() is None:
-        from serfd.protocol.serf.rust_regex import rewritten
-
         with suppress(ValueError):
             total = rewritten(pattern)[1]
             if first < total <= PRICE_MAX:
@@ -177,8 +176,6 @@ def compiled(pattern: bytes, *, whole: bool) -> Callable[[bytes], object] | str:
     Both are kept: to find out again that a pattern is invalid would take as long.
     """
     if (re2 := _re2()) is None:
-        from serfd.protocol.serf.rust_regex import compile_rewritten, rewritten
-
         try:
             text, cost = rewritten(pattern)
             return compile_rewritten(text, whole=whole) if cost <= PRICE_MAX else _TOO_LARGE

@@ -10,6 +10,8 @@ microseconds to compile it, is summed on the way. `patterns` refuses one that is
 import re
 from collections.abc import Callable
 
+lazy from pydantic_core import SchemaError, SchemaValidator, core_schema
+
 REPEAT_MAX = 1000
 """The highest count in `x{n,m}`, as in Go."""
 
@@ -96,8 +98,6 @@ def rewritten(pattern: bytes) -> tuple[str, float]:
 
 def compile_rewritten(pattern: str, *, whole: bool) -> Callable[[bytes], bool]:
     """Return a function that tests a value against a result of `rewritten`. Raises ValueError."""
-    from pydantic_core import SchemaError, SchemaValidator, core_schema
-
     schema = core_schema.str_schema(
         pattern=rf"\A(?:{pattern})\z" if whole else pattern, regex_engine="rust-regex"
     )

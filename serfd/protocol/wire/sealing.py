@@ -4,14 +4,15 @@ The `cryptography` package takes 7 MB, so it is imported when the first key is a
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+# A node with a key loads this package anyway; hashlib would load a second OpenSSL, 3 MB.
+lazy from cryptography.hazmat.primitives.hashes import SHA256, Hash
 
 from serfd.base.errors import CommandError, WireError
 from serfd.config.value_checks import KEY_SIZES
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
 
 NONCE_SIZE = 12
 _TAG_SIZE = 16
@@ -71,9 +72,6 @@ class Keyring:
         if len(key) not in KEY_SIZES:
             raise CommandError("key size must be 16, 24 or 32 bytes")
         if key not in self._ciphers:
-            from cryptography.exceptions import InvalidTag
-            from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
             self._wrong_key = InvalidTag
             self._ciphers[key] = AESGCM(key)
             self.has_keys = True
@@ -133,9 +131,6 @@ class Keyring:
 
 def key_digest(key: bytes) -> str:
     """Return a key's SHA-256 in hexadecimal, which identifies the key without revealing it."""
-    # A node with a key loads this package anyway; hashlib would load a second OpenSSL, 3 MB.
-    from cryptography.hazmat.primitives.hashes import SHA256, Hash
-
     digest = Hash(SHA256())
     digest.update(key)
     return digest.finalize().hex()

@@ -7,6 +7,7 @@ split and joined without being decoded, so that a transfer needs to carry only t
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Annotated, Any, TypeAlias
+lazy from hashlib import sha256  # loads OpenSSL, 3 MB that a cluster without services does not need
 
 from msgspec import DecodeError, Meta, Raw, Struct, msgpack
 
@@ -71,8 +72,6 @@ def decode_checked(decoder: msgpack.Decoder[Any], data: bytes | Raw, what: str) 
 
 def short_hash(data: bytes) -> bytes:
     """Return the first `DIGEST_SIZE` bytes of the SHA-256 of `data`."""
-    from hashlib import sha256  # loads OpenSSL, 3 MB that a cluster without services does not need
-
     return sha256(data).digest()[:DIGEST_SIZE]
 
 

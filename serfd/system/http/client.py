@@ -8,13 +8,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
+lazy from ssl import SSLContext
 
 from serfd.protocol.effects import Address
 from serfd.system.http.exchange import Exchange, Url, encode_request, merged, tls_context
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
 
 RETRY_AFTER_MAX = 300.0
 """Seconds: the longest pause that a receiver can ask for."""

@@ -7,13 +7,14 @@ thread.
 import re
 from base64 import b64encode
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, NamedTuple, Self
+from typing import NamedTuple, Self
 from urllib.parse import unquote, urlsplit
+lazy from ssl import SSLContext
+
+lazy import h11  # not at the start of a daemon whose checks are of other kinds
 
 from serfd.system.http.response import ResponseReader
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
+lazy from serfd.client.tls import client_context  # ssl takes 4 MB
 
 
 class Url(NamedTuple):
@@ -74,8 +75,6 @@ def merged(*headers: Mapping[str, str]) -> dict[str, str]:
 
 def encode_request(method: str, target: str, headers: Mapping[str, str], body: bytes) -> bytes:
     """Return a request for a connection of its own. Raises ValueError."""
-    import h11  # not at the start of a daemon whose checks are of other kinds
-
     own = {"Connection": "close"}
     if body or method in ("POST", "PUT", "PATCH"):
         own["Content-Length"] = str(len(body))
@@ -104,8 +103,6 @@ class Exchange(ResponseReader):
 
 def tls_context(ca_file: str, *, verify: bool) -> "SSLContext":
     """Return the TLS settings of connections. Raises ValueError if `ca_file` cannot be used."""
-    from serfd.client.tls import client_context  # ssl takes 4 MB
-
     try:
         return client_context(ca_file, verify=verify)
     except OSError as error:  # ssl.SSLError among them

@@ -9,17 +9,15 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from string import punctuation
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote, urljoin
+lazy from ssl import SSLContext
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 
 from serfd.system.http.exchange import Exchange, Url, encode_request, merged
 from serfd.system.http.response import BadResponse, Response
 from serfd.system.net.dial import AnyStream, connected
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
 
 BODY_MAX = 65_536
 """The most bytes of a response's body that the caller gets."""

@@ -6,7 +6,9 @@ in memory.
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
+lazy import ssl  # takes 4 MB
+lazy from ssl import SSLContext
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, DeferredQueue
@@ -17,10 +19,6 @@ from twisted.python.failure import Failure
 from serfd.system.net.reactor import MonotonicReactor
 from serfd.system.net.resolve import resolve
 from serfd.system.net.socket_stream import SocketStream
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
-
 
 ATTEMPT_DELAY = 0.25
 """Seconds after which the next address is tried as well: RFC 8305, 5."""
@@ -63,8 +61,6 @@ class TlsStream:
     """TLS over a `PlainStream`. Its methods raise ssl.SSLError, an OSError."""
 
     def __init__(self, stream: PlainStream, context: "SSLContext", server_name: str) -> None:
-        import ssl  # takes 4 MB
-
         self._stream = stream
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()

@@ -3,14 +3,11 @@
 import logging
 from contextlib import suppress
 from importlib import import_module
-from typing import TYPE_CHECKING
 
 from serfd.base.errors import ConfigError
 from serfd.base.installation import install_command
 from serfd.config.settings import TlsFiles
-
-if TYPE_CHECKING:
-    from serfd.system.net.server_tls import ServerTls
+lazy from serfd.system.net.server_tls import ServerTls
 
 _log = logging.getLogger("serfd.agent")
 

@@ -18,6 +18,9 @@ from twisted.internet.interfaces import (
     IResolutionReceiver,
 )
 from zope.interface import implementer
+lazy from twisted.names import dns
+lazy from twisted.names.client import Resolver
+lazy from twisted.names.error import DNSQueryTimeoutError
 
 from serfd.base.address import split_address
 from serfd.protocol.effects import Address
@@ -139,11 +142,6 @@ async def _ask_in_turn(reactor: Any, name: str, servers: Sequence[tuple[str, int
     As in glibc, a server that is silent, fails, refuses or does not recurse is passed over, and a
     truncated answer is fetched over TCP from the server that gave it. Raises ValueError.
     """
-    # Imported only here, to save memory where SRV is not used.
-    from twisted.names import dns
-    from twisted.names.client import Resolver
-    from twisted.names.error import DNSQueryTimeoutError
-
     try:
         queries = [dns.Query(name.encode("idna"), dns.SRV)]
     except UnicodeError:

@@ -11,6 +11,7 @@ from serfd.base.address import RPC_PORT, split_service, unix_path
 from serfd.base.denials import permission_hint
 from serfd.base.errors import ConfigError, UnavailableError
 from serfd.system.subprocesses.own_files import keep_from_forks
+lazy from serfd.protocol.effects import Address  # takes 5 ms and is needed only after a failure
 
 RECEIVE_BUFFER = 2 << 20
 """Bytes requested from the system, whose default holds only about 90 gossip packets."""
@@ -123,8 +124,6 @@ def bind_ip(key: str, host: str, port: int, kind: socket.SocketKind) -> socket.s
             bound.listen(BACKLOG)
     except OSError as error:
         bound.close()
-        from serfd.protocol.effects import Address  # takes 5 ms and is needed only after a failure
-
         what = "TCP" if kind == socket.SOCK_STREAM else "UDP"
         hint = {
             errno.EADDRINUSE: "; another agent may be running",

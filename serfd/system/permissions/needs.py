@@ -14,6 +14,7 @@ from serfd.system.permissions.kinds import (
     Permission,
     Unknown,
 )
+lazy from serfd.system.permissions.commands import needs_of
 
 _FIRST_OPEN_PORT = 1024
 """The lowest port at which a process may listen without a capability."""
@@ -48,10 +49,6 @@ class Needs:
 
         `arguments` has a regular expression for each `{NAME}` in the name of a unit.
         """
-        from serfd.system.permissions.commands import (
-            needs_of,  # which a daemon need not load to start
-        )
-
         for permission in needs_of(command, arguments):
             self._add(permission, reason)
 

@@ -11,6 +11,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias
+lazy import shutil  # loads three compression libraries, which a daemon without programs is spared
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, execute
@@ -196,8 +197,6 @@ def _find_command(argv: tuple[str, ...], path: str) -> _Found | OSError | ValueE
 
 def _find_program(argv: Sequence[str], path: str) -> str:
     """Return the path of the program. Raises OSError if it does not exist or is not executable."""
-    import shutil  # loads three compression libraries, which a daemon without programs is spared
-
     program = argv[0] if argv else ""
     found = shutil.which(program, path=path)
     if found is None:

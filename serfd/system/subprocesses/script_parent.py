@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
+lazy import tempfile
 
 from twisted.internet.protocol import ProcessProtocol
 
@@ -225,8 +226,6 @@ def _file_with(content: bytes, files: ExitStack) -> int:
     pipe = files.enter_context(filled_pipe(content))
     if pipe is not None:
         return pipe
-    import tempfile
-
     file = files.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
     file.write(content)
     file.seek(0)

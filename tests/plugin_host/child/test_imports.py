@@ -9,18 +9,6 @@ import pytest
 
 from serfd import hooks
 
-NEVER_RESOLVED = {
-    "Agent",
-    "Agent.add_reader",
-    "Agent.change_maintenance",
-    "Agent.drain",
-    "Agent.resources",
-    "Agent.undrain",
-    "NodeChecks.rounds",
-    "NodeChecks.run",
-}
-"""These name a class that their module imports only for type checkers."""
-
 
 @pytest.mark.slow
 def test_the_process_loads_no_agent_registry_or_gossip():
@@ -52,5 +40,5 @@ def test_the_public_signatures_resolve():
             get_type_hints(value)
         except NameError:
             unresolved.add(name)
-    assert unresolved <= NEVER_RESOLVED
+    assert unresolved == set()
     assert get_type_hints(hooks.Agent.registry.fget) == {"return": hooks.Registry}

@@ -8,7 +8,7 @@ this class, a resource that no candidate can start would seem well after each su
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -18,9 +18,7 @@ from serfd.events import Status
 from serfd.features.failover.operations.questions import Ask, Survey
 from serfd.features.failover.operations.reports import HELD, RELEASED, Report
 from serfd.system.timer import Timer
-
-if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.agent.agent import Agent
+lazy from serfd.agent.agent import Agent
 
 INTERVAL = 1.0
 """Seconds between two looks at the resources that are down, or have a problem."""
@@ -87,7 +85,7 @@ class Downtime:
     `reports` returns this node's current reports, and `survey` asks living members.
     """
 
-    _agent: "Agent"
+    _agent: Final["Agent"]
     _reports: Callable[[], Collection[Report]]
     _survey: Callable[[Iterable[str], Ask], Awaitable[Survey]]
 

@@ -6,7 +6,6 @@ would never be a warning for long enough to raise an alert (docs/spec/leases.md 
 """
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -20,9 +19,7 @@ from serfd.features.failover.operations.downtime import KEEPERS_MAX
 from serfd.features.failover.operations.questions import Ask, Survey
 from serfd.features.failover.operations.reports import FAILS, Report
 from serfd.system.timer import Timer
-
-if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.agent.agent import Agent
+lazy from serfd.agent.agent import Agent
 
 INTERVAL = 10.0
 """Seconds between two questions to the voters about a resource that has failed here."""

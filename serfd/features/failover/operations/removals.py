@@ -5,7 +5,7 @@ A plugin that stops cannot know whether it has a successor, so the daemon cleans
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Final
 
 from twisted.python.failure import Failure
 
@@ -14,9 +14,7 @@ from serfd.events import UNFIT
 from serfd.features.failover.operations.downtime import RELOAD
 from serfd.features.failover.operations.reports import DRAINED, Report
 from serfd.system.timer import Timer
-
-if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.agent.agent import Agent
+lazy from serfd.agent.agent import Agent
 
 
 @dataclass(eq=False, repr=False)
@@ -26,7 +24,7 @@ class Removals:
     `reports` returns this node's current reports; `gone_for_good` gets a plugin and a name.
     """
 
-    _agent: "Agent"
+    _agent: Final["Agent"]
     _reports: Callable[[], Collection[Report]]
     _gone_for_good: Callable[[tuple[str, str]], None]
 

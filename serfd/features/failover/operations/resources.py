@@ -10,7 +10,7 @@ report.
 
 import math
 from collections.abc import Callable, Collection, Iterable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -47,9 +47,7 @@ from serfd.features.member_names import check_alive, did_you_mean
 from serfd.features.services.drain.held_resources import Obstacle
 from serfd.protocol.serf.own_tags import is_from_serf
 from serfd.system.net.wakeup import Wakeup
-
-if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.agent.agent import Agent
+lazy from serfd.agent.agent import Agent
 
 MOVE_TIME_MAX = 3600.0
 """Seconds for which a move is waited for."""

@@ -3,13 +3,9 @@
 From the bus's signals, the plugin `owner` learns whether a unit has crashed.
 """
 
-from typing import TYPE_CHECKING
-
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-
-if TYPE_CHECKING:
-    from serfd.features.failover.resources.unit_bus import UnitBus
-    from serfd.features.failover.resources.unit_runs import UnitRuns
+lazy from serfd.features.failover.resources.unit_bus import UnitBus
+lazy from serfd.features.failover.resources.unit_runs import UnitRuns
 
 
 class UnitSignals:

@@ -4,10 +4,8 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from serfd.features.failover.resources.unit_runs import UnitRuns
+lazy from serfd.features.failover.resources.unit_runs import UnitRuns
 
 GRACE = 30.0
 """Seconds for which a unit may keep failing before that is a problem, and for which a unit that

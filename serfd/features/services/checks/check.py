@@ -6,7 +6,8 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
+lazy from ssl import SSLContext
 
 from twisted.internet.defer import Deferred, TimeoutError, succeed
 from twisted.internet.error import CannotListenError, ConnectError
@@ -31,9 +32,7 @@ from serfd.system.net.dial import AnyStream, connected, dial
 from serfd.system.subprocesses.command import argv_of
 from serfd.system.subprocesses.process import ProcessResult
 from serfd.system.waiters import Waiters
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
+lazy from serfd.features.services.checks.grpc import ask
 
 OUTPUT_MAX = 4096
 """Bytes of a command's output to keep, counted from its end."""
@@ -189,8 +188,6 @@ class Check:
 
     async def _grpc(self) -> Finding:
         import_grpc()
-        from serfd.features.services.checks.grpc import ask
-
         server, service = parse_grpc(self._settings.grpc)
         async with await self._connection(server) as stream:
             return await ask(stream, self._settings.server_name or server, service)
@@ -225,12 +222,15 @@ def _tls_context(ca_file: str, *, verify: bool, is_grpc: bool) -> "SSLContext":
     return context
 
 
+type _ContextOrNone = SSLContext | None  # as the type of a field, it would import ssl
+
+
 @dataclass(eq=False, repr=False)
 class _SharedContext:
     """A TLS context that is loaded once, also if many checks ask for it at the same time."""
 
     _load: "Callable[[], Deferred[SSLContext]]"
-    _context: "SSLContext | None" = None
+    _context: _ContextOrNone = None
     _is_loading: bool = False
     _waiting: "Waiters[SSLContext]" = field(default_factory=Waiters)
 

@@ -13,6 +13,7 @@ from serfd.config.checks import CheckSettings, has_only_path
 from serfd.protocol.serf.patterns import matcher
 from serfd.system.http.exchange import Url, tls_context
 from serfd.system.http.fetch import Request
+lazy from serfd.base.installation import install_command
 
 INTERVAL_MIN = 1.0
 """Seconds: the shortest interval."""
@@ -149,8 +150,6 @@ def import_grpc() -> None:
     try:
         import_module("serfd.features.services.checks.grpc")
     except ImportError as error:
-        from serfd.base.installation import install_command
-
         command = install_command("h2")
         raise ValueError(f"grpc needs serfd's extra `grpc` ({error}): {command}") from None
 

@@ -1,7 +1,6 @@
 """Streams the progress of a drain or a return to an RPC client (spec/draining 6)."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import msgspec
 from twisted.internet.defer import CancelledError, Deferred
@@ -10,9 +9,7 @@ from twisted.python.failure import Failure
 from serfd.base.errors import CommandError
 from serfd.features.services.drain.drain_state import ERROR_CODES, DrainState, ShowProgress
 from serfd.rpc.messages import pack
-
-if TYPE_CHECKING:
-    from serfd.rpc.records import RecordStream
+lazy from serfd.rpc.records import RecordStream
 
 
 def stream_wait(

@@ -8,7 +8,7 @@ has no problem.
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from msgspec import Struct
@@ -22,9 +22,7 @@ from serfd.base.text import cut
 from serfd.events import Trust
 from serfd.features.status.problem_feed.member_problems import PASSING_TIME, delay_of
 from serfd.system.timer import Timer
-
-if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.protocol.serf.problem_signs import ProblemSigns
+lazy from serfd.protocol.serf.problem_signs import ProblemSigns, Signs
 
 LOOK_INTERVAL = 1.0
 """Seconds between two readings of this node's problems."""
@@ -79,7 +77,7 @@ class Beacon:
     """Keeps this node's `Signs` up to date."""
 
     _agent: Agent
-    _signs: "ProblemSigns"
+    _signs: Final["ProblemSigns"]
 
     def __post_init__(self) -> None:
         self._last_reading: dict[tuple[str, str], _Known] = {}
@@ -130,8 +128,6 @@ class Beacon:
 
     def _look(self) -> None:
         """Read the problems if that is needed, and gossip this node's `Signs` if they changed."""
-        from serfd.protocol.serf.problem_signs import Signs
-
         me = self._agent.name
         # This node's gossiped signs lag behind `_listeners`, so only those of others count.
         has_listener = bool(self._listeners) or any(name != me for name in self._signs.listeners)

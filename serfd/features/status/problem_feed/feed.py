@@ -5,7 +5,7 @@ changed. So a cluster without problems costs no packet.
 """
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from zlib import crc32
 
 from msgspec import Struct
@@ -27,9 +27,7 @@ from serfd.features.status.problem_feed.member_problems import (
     delay_of,
 )
 from serfd.system.timer import Timer
-
-if TYPE_CHECKING:  # a plugin's own process runs no node
-    from serfd.protocol.serf.problem_signs import ProblemSigns
+lazy from serfd.protocol.serf.problem_signs import ProblemSigns
 
 _CRITICAL = "critical"
 """Stands for the digest of a member that announces no problem, although its health is critical."""
