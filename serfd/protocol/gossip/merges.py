@@ -395,4 +395,4 @@ class Merges:
         return next(iter(faults.values()), None)
 
 
-_OVER = object()
+_OVER = sentinel("_OVER")

@@ -55,7 +55,7 @@ _RAW_HEADER_MAX = 5
 _EMPTY = (b"", NIL)
 """What an empty list or map can look like: missing, or nil."""
 
-_UNREADABLE = object()
+_UNREADABLE = sentinel("_UNREADABLE")
 """Stands for a value of a type that no known field has."""
 
 _packer = Packer(use_bin_type=False, unicode_errors="surrogateescape")

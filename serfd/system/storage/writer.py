@@ -24,7 +24,7 @@ RETRY_AFTER = 30.0
 InThread: TypeAlias = Callable[..., Deferred[Any]]
 """Calls a function with its arguments in another thread; fires with its result in this one."""
 
-HANDED_OVER = object()
+HANDED_OVER = sentinel("HANDED_OVER")
 """The result of work in a thread whose real result `eagerly` has, so that nobody awaits it."""
 
 _log = logging.getLogger("serfd.agent")
