@@ -126,7 +126,7 @@ class Unknowns:
         try:
             known = self._known(value, kind, path, is_entry=is_entry)
             return known, self._convert(known, kind)
-        except (ValueError, msgspec.ValidationError) as error:
+        except ValueError as error:
             del self._parts[count:]
             raise ValueError(str(error)) from None
 

@@ -146,7 +146,7 @@ class RecordFile:
                 raise ValueError(f"its version is {found.version}, expected {VERSION}")
         except FileNotFoundError:
             return
-        except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
+        except (OSError, ValueError, RecursionError) as error:
             self._keep_damaged(path, error)
             return
         # Otherwise `NAME.json` is newer: a crash came right after its write, or it has format 15.
@@ -155,7 +155,7 @@ class RecordFile:
         for line in lines:
             try:
                 entry = msgspec.json.decode(line, type=Entry)
-            except (ValueError, RecursionError, msgspec.DecodeError) as error:
+            except (ValueError, RecursionError) as error:
                 fault = error
                 continue
             if not is_current:

@@ -91,7 +91,4 @@ def why_refused(envelope: str, members: Sequence[Member], missing: Sequence[Memb
 
 
 def _fields_of(envelope: str) -> tuple[str, tuple[str, ...], dict[str, str]]:
-    try:
-        return _ENVELOPES.decode(as_bytes(envelope.removeprefix(PREFIX)))
-    except msgspec.DecodeError as error:  # in msgspec 0.19, that is no ValueError
-        raise ValueError(error) from None
+    return _ENVELOPES.decode(as_bytes(envelope.removeprefix(PREFIX)))

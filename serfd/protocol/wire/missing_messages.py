@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Annotated, TypeAlias
 
-from msgspec import DecodeError, Meta, Raw, Struct, msgpack
+from msgspec import Meta, Raw, Struct, msgpack
 
 from serfd.base.errors import WireError
 from serfd.protocol.wire.service_rows import INSTANCES_MAX
@@ -85,7 +85,7 @@ def decode_missing(data: bytes) -> tuple[list[MemberRow], list[LeaveRow]]:
         raise WireError(f"missing members: {len(data)} bytes, expected at most {2 * SIZE_MAX}")
     try:
         lists = _LISTS.decode(data)
-    except (DecodeError, ValueError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise WireError(f"missing members: {error}") from None
     return _valid_rows(_MEMBER, lists.missing), _valid_rows(_LEAVE, lists.left)
 
@@ -105,6 +105,6 @@ def _valid_rows[RowT](decoder: msgpack.Decoder[RowT], rows: list[Raw]) -> list[R
     valid = []
     # No valid row is shorter than 16 bytes, so a longer list can only waste this node's time.
     for row in rows[: SIZE_MAX // 16]:
-        with suppress(DecodeError, ValueError, RecursionError):
+        with suppress(ValueError, RecursionError):
             valid.append(decoder.decode(row))
     return valid

@@ -148,7 +148,7 @@ class RotatedKeys(KeyringFile):
             keys = [decode_key(text, what="one of its keys") for text in stored.keys]
         except FileNotFoundError:
             return
-        except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
+        except (OSError, ValueError, RecursionError) as error:
             raise ConfigError(
                 f"{self._path}: {why_unreadable(error)}. If it is damaged, delete it and set "
                 "encrypt_key to the cluster's current key"

@@ -167,7 +167,7 @@ class StateFile:
             found = parse(state, self._unknown)
         except FileNotFoundError:
             return None
-        except (ValueError, RecursionError, msgspec.DecodeError) as error:
+        except (ValueError, RecursionError) as error:
             self._forget_unknown()
             raise ValueError(str(error)) from None
         if problem := self._unknown_problem():
