@@ -209,6 +209,28 @@ def test_a_durable_event_that_a_leave_has_kept_does_not_run_after_later_ones(pai
     assert site.listed("n2") == {"stop": PASSED}
 
 
+@pytest.mark.parametrize("coalesce", [False, True])
+def test_nor_does_its_replay_although_that_never_coalesces(serf_cluster, tmp_path, coalesce):
+    state_dir = str(tmp_path / "state")
+    cluster = serf_cluster(2, state_dir=state_dir, hook_timeout="5m", replay_on_join=True)
+    site = Site(cluster, durable=True)
+    site.wait(10)
+    site.send("old", name="old")  # its replay voids the marks of the stored events
+    site.slow, site.broken = {"first"}, {"n1:stop"}
+    with cluster.errors_allowed():
+        site.send("first", name="first")
+        site.send("stop", name="stop", coalesce=coalesce, wait=6)
+        cluster.simulation.leave("n2")
+        site.wait(10)
+        kill(site, "n2")
+        site.slow.clear()
+        site.wait(40)
+        site.send("start", name="start")
+        restart(site, "n2")
+    assert site.calls == ["n1:old", "n1:first", "n1:stop", "n1:start"]
+    assert site.listed("n2") == {"stop": PASSED}
+
+
 def test_a_new_event_that_equals_a_passed_one_runs_when_the_times_begin_anew(pair, monkeypatch):
     monkeypatch.setattr(plugin_node, "JoinOnce", JoinOnce)
     site = Site(pair)
