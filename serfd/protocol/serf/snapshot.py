@@ -72,7 +72,7 @@ class Remembered(NamedTuple):
     unknown: Sequence[str] = ()
     """The lines that a later release of serfd has written, and this one does not know."""
     has_left_others: bool = False
-    """Whether this node has left a cluster in which it knew other members."""
+    """Whether this node has left a cluster in which it knew other members, and met none since."""
 
 
 def replay(
@@ -101,6 +101,8 @@ def replay(
                 elif name in nodes or len(nodes) < MEMBERS_MAX:
                     nodes[name] = address
                     lost.pop(name, None)
+                    # If the leave has emptied the list, a second name shows a new cluster.
+                    has_left_others &= leave_ignored or len(nodes) < 2
                 else:
                     warnings.add(f"More than {MEMBERS_MAX} nodes in the snapshot", line)
             case "not-alive" if colon and "\0" not in rest:

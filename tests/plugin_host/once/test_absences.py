@@ -298,3 +298,20 @@ def test_one_without_seeds_that_has_left_waits_too(pair):
         site.wait(10)
     site.wait(90)
     assert site.calls == ["n1:first", "n2:first", "n2:stop"]
+
+
+def test_an_old_leave_does_not_hold_up_a_member_that_has_rejoined_and_is_the_last(pair):
+    site = Site(pair)
+    pair.leave("n1")
+    with pair.simulation.partition(["n1"]):
+        pair.simulation.after(5, pair.simulation.join, "n2", "n1")
+        pair.restart("n1")
+    site.wait(20)
+    pair.leave("n2")
+    site.wait(100)
+    store_stop_behind_a_call(site)
+    killed_at = pair.now
+    pair.restart("n1")
+    site.wait(1)
+    assert site.calls == ["n1:first", "n1:stop"]
+    assert pair.now < killed_at + 10
