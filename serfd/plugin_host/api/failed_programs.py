@@ -19,6 +19,9 @@ class ProgramFailed(CalledProcessError):
     def __str__(self) -> str:
         return f"{self.cmd[0]}: {self._ending}"
 
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({str(self)!r})"
+
 
 class ProgramOutput(Exception):
     """The cause of a `ProgramFailed`, by which the traceback in the log has the end of stderr."""

@@ -55,7 +55,16 @@ def test_check_fails_the_hook_and_only_the_log_has_the_output(run):
     assert "ProgramOutput: no space" in log
 
 
-@pytest.mark.parametrize("call", ["agent.run({})", "await agent.run({}, check=True)"])
+@pytest.mark.parametrize(
+    "call",
+    [
+        "agent.run({})",
+        "await agent.run({}, check=True)",
+        "try: await agent.run({}, check=True)\n"
+        "except Exception as error: agent.logger.error('%r', error)",
+    ],
+    ids=["unawaited", "raised", "repr"],
+)
 def test_the_log_lacks_stdout_which_may_be_a_secret(run, call):
     log, _ = run(call.format("['sh', '-c', 'echo password | tr a-z A-Z; exit 7']"))
     assert ("exit status 7" in log, "PASSWORD" in log) == (True, False)
