@@ -7,6 +7,7 @@ need that cannot be granted, and has advice for the operator.
 
 import grp
 import os
+import shlex
 import stat
 from collections.abc import Sequence
 from contextlib import suppress
@@ -177,7 +178,8 @@ def _for_path(
     for owned in to_own:
         status = machine.status(owned.path)
         if status and status.st_uid not in takeable:
-            advice = f"{owned.path} stays with its owner: see that {machine.user} may write to it"
+            command = shlex.join(["setfacl", "-m", f"u:{machine.user}:rwX", owned.path])
+            advice = f"{owned.path} stays with its owner: to allow writing, run `{command}`"
             obstacles.append(Obstacle(advice))
         else:
             taken.append(owned)

@@ -142,7 +142,9 @@ def test_an_installation_can_be_repeated_and_takes_back_what_is_no_longer_needed
 
 def test_a_path_of_another_user_stays_with_that_user(site):
     os.chown(site.at("/etc/hosts"), OTHER, OTHER)
-    assert "/etc/hosts stays with its owner" in site.shown("[plugins.hosts]")
+    shown = " ".join(site.shown("[plugins.hosts]").split())
+    assert "/etc/hosts stays with its owner" in shown
+    assert f"run `setfacl -m u:{USER.pw_name}:rwX /etc/hosts`" in shown
     assert list(site.install("[plugins.hosts]")) == [texts.DROP_IN]
 
 

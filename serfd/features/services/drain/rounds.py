@@ -154,10 +154,10 @@ class ReaderRound(Struct, eq=False, kw_only=True):
             elif name in self._ever_awaited:
                 # If a load balancer's serfd is restarted or cut off during the wait, its HAProxy
                 # goes on sending requests. So a reader that fails during the wait is still awaited.
-                self.waiting[name] = f"it is {status.text}"
+                self.waiting[name] = status.text
                 self._awaited_but_down.add(name)
             else:
-                self.unconfirmed[name] = f"it is {status.text}"
+                self.unconfirmed[name] = status.text
         self._excuse_replaced()
 
     def answered(self, member: str, answer: Message | NoAnswer | None) -> None:

@@ -517,9 +517,9 @@ class DrainWait:
         elif stage == "delay":
             text = f"waiting {self._delay:g} s more, for requests in flight"
         else:
-            text = f"confirmed by {_named(confirmed) or 'no reader'}"
+            text = f"confirmed by {_named(confirmed)}" if confirmed else "no member had to confirm"
             if unconfirmed:
-                text += f"; {_named(unconfirmed)} cannot confirm"
+                text += f"; did not wait for {_named(unconfirmed)}"
         kept = tuple(self._kept_resources or ())
         return DrainState(
             stage, dict(waiting), tuple(confirmed), unconfirmed, kept, text, tuple(self._warnings)

@@ -86,7 +86,7 @@ def test_a_reader_that_fails_during_the_wait_is_waited_for_until_it_is_back(site
     drain = web.drain("n1", timeout=600)
     web.cluster.fail("n3")
     assert drain.is_open_after(5)
-    assert drain.states[-1].waiting == {"n3": "it is failed"}
+    assert drain.states[-1].waiting == {"n3": "failed"}
     web.cluster.restart("n3")
     assert drain.result().confirmed == ("n3",)
     assert "plugin balancer is not running" in [each.waiting.get("n3") for each in drain.states]
@@ -98,7 +98,7 @@ def test_a_reader_that_had_failed_before_is_named_but_not_waited_for(site):
     web.cluster.load(Balancer, on=["n3", "n4"])
     web.cluster.fail("n4")
     state = web.drain("n1").result(within=1)
-    assert state.text == "confirmed by n3; n4 (it is failed) cannot confirm"
+    assert state.text == "confirmed by n3; did not wait for n4 (failed)"
 
 
 def test_a_reader_that_appears_during_the_wait_is_waited_for_and_one_that_leaves_is_not(site):
@@ -119,7 +119,7 @@ def test_a_removed_reader_is_no_longer_asked_and_nobody_gets_an_event_of_that(si
     web.cluster.unload("balancer", on="n3")
     web.cluster.run(2)
     assert web.cluster.metrics.counters["serf.member.update"] == updates
-    assert web.drain("n1").result(within=1).text == "confirmed by no reader"
+    assert web.drain("n1").result(within=1).text == "no member had to confirm"
 
 
 def test_a_member_whose_tags_leave_no_room_is_named(site):
