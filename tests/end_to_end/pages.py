@@ -175,6 +175,8 @@ class Reader:
             print(f"--- {screen.name}:\n{screen.read_text()}")
 
     def _output(self, command: str) -> str:
+        if command.endswith("; echo $?"):  # the page shows a failure, with its message and status
+            command = f"set +e; exec 2>&1; {command}"
         done = subprocess.run(
             self._shell, input=command, capture_output=True, text=True, env=self.env, timeout=LIMIT
         )
