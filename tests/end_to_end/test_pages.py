@@ -328,6 +328,8 @@ def test_writing_plugins(reader: Reader) -> None:
     reader.env["SERF_RPC_ADDR"] = f"unix:{reader.folder}/a.sock"
     reader.type("serfd --config-dir etc --bind 10.0.0.7 --rpc-addr $SERF_RPC_ADDR")
     here = {"/etc/serfd": "etc", "serfctl reload": "serfctl reload 2>&1"}
+    here["/tmp/try"] = str(reader.folder)
+    reader.env["COLUMNS"] = "80"  # pytest fills its line of progress
     reader.follow("guides/plugins.md", here=here, skipped={})
     reader.see("$ serfctl plugins | awk '/^[a-z]+  +running/ {print $1}'\njournal\n")
 
