@@ -1,4 +1,9 @@
-"""`Exchange`: one question to one recursor, over UDP or else TCP."""
+"""`Exchange`: one question to one recursor, over UDP or else TCP.
+
+Against forgeries, each question leaves from a random port with a random ID. Only a well-formed
+reply counts that has the recursor's address, that ID and that question. A truncated reply is
+fetched again over TCP.
+"""
 
 import secrets
 from collections.abc import Callable
