@@ -4,6 +4,9 @@ Blocked TCP and a small MTU leave no trace in ordinary gossip, so only such test
 
 A symptom can bring the next examination forward. `serfctl doctor` (`examine`) also tests the seeds,
 and the addresses of this node's instances that are checked on loopback.
+
+The runs in the background leave out the measurement of loss, so that they add little to a congested
+link. docs/reference/status.md has their schedule.
 """
 
 import logging
