@@ -6,6 +6,10 @@
 Programs on this machine may read; everything else needs a token. `/openapi.json` describes all
 paths.
 
+The dashboard is in `ui/`. It shows something as current only while this node has just confirmed it:
+`ui/contact.js` decides that for members and instances, and `ui/poll.js` for all other answers.
+`ui/faults.js` ranks the faults.
+
 Words:
 
     listing      a cached answer with one encoded *part* for each member
