@@ -62,8 +62,9 @@ def _maintain(call: Call) -> Awaitable[None]:
     # This raises for anything but an instance's id or the node. `set_maintenance` would also
     # accept a service's name, which Consul does not.
     call.agent.registry.check_exists(instance)
+    by = call.caller.user and f"{call.caller.user} on {call.agent.name}"
     return call.agent.registry.set_maintenance(
-        instance, enable=enable, reason=call.option("reason")
+        instance, enable=enable, reason=call.option("reason"), by=by
     )
 
 

@@ -378,6 +378,13 @@ def test_checks_and_maintenance_of_the_node_set_its_tag(start, has_plugin):
     assert tag(cluster) == ("passing" if has_plugin else None)
 
 
+def test_maintenance_by_a_client_of_consul_has_the_name_of_its_token(serf_cluster):
+    cluster = serf_cluster(1)
+    cluster.load("http", tokens=TOKENS, consul={})
+    assert ask(cluster, "PUT", "/v1/agent/maintenance?enable=true", token="write").status == 200
+    assert [each.by for each in cluster._agent_of("n1").registry.withdrawals()] == ["write on n1"]
+
+
 def test_both_apis_take_a_path_alone_only_for_an_instance_with_a_port(start):
     cluster = start()
     own, consul = {"check": {"http": "/health"}}, {"HTTP": "/health", "Interval": "1h"}
