@@ -187,6 +187,8 @@ def fresh_debian() -> Path:
     if not root.exists():
         part, packages = root.with_suffix(".part"), "--include=systemd,systemd-sysv,dbus,python3"
         part.parent.mkdir(parents=True, exist_ok=True)
+        # An interrupted run leaves files behind, and may leave /proc mounted among them.
+        subprocess.run(["rm", "-rf", "--one-file-system", part], check=True)
         subprocess.run(["debootstrap", "--variant=minbase", packages, root.name, part], check=True)
         part.rename(root)
     return root
