@@ -180,6 +180,7 @@ def _for_path(
         if status and status.st_uid not in takeable:
             command = shlex.join(["setfacl", "-m", f"u:{machine.user}:rwX", owned.path])
             advice = f"{owned.path} stays with its owner: to allow writing, run `{command}`"
+            advice += " (from the package acl)"
             obstacles.append(Obstacle(advice))
         else:
             taken.append(owned)

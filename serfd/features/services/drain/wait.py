@@ -517,9 +517,10 @@ class DrainWait:
         elif stage == "delay":
             text = f"waiting {self._delay:g} s more, for requests in flight"
         else:
-            text = f"confirmed by {_named(confirmed)}" if confirmed else "no member had to confirm"
+            parts = [f"confirmed by {_named(confirmed)}"] if confirmed else []
             if unconfirmed:
-                text += f"; did not wait for {_named(unconfirmed)}"
+                parts.append(f"did not wait for {_named(unconfirmed)}")
+            text = "; ".join(parts) or "no member had to confirm"
         kept = tuple(self._kept_resources or ())
         return DrainState(
             stage, dict(waiting), tuple(confirmed), unconfirmed, kept, text, tuple(self._warnings)

@@ -71,7 +71,7 @@ def test_the_members_other_readers_are_still_waited_for(cluster, file):
     with cluster.errors_allowed():
         balancer = cluster.load(Balancer, seconds=5)
     state = cluster.drain("n2", "web", keep=0)
-    assert state.text == "no member had to confirm; did not wait for n1 (drop-in lb is not loaded)"
+    assert state.text == "did not wait for n1 (drop-in lb is not loaded)"
     assert balancer.applied
 
 
