@@ -8,5 +8,6 @@ storage/        the files that serfd keeps
 subprocesses/   the programs that it runs
 logs/           its log
 permissions/    what a configuration needs from systemd and polkit
-timer, waiters  small parts for delayed calls and shared waits, which any of these may use
+tasks           coroutines in the background, which any of these may use
+timer, waiters  delayed calls and shared waits, likewise
 """
