@@ -246,3 +246,20 @@ def test_a_lease_whose_callback_fails_reports_that_and_is_still_renewed(
         cluster.run(60)
     assert cluster.stats().last_error == f"x: {message}"
     assert lease.is_held
+
+
+def test_an_error_of_changed_is_logged_and_the_next_step_still_runs(serf_cluster, caplog):
+    errors = [TypeError("a mistake in the plugin")]
+
+    def changed():
+        if errors:
+            raise errors.pop()
+
+    steps = Steps(serf_cluster(1), changed=changed)
+    steps.holder.want(is_wanted=True)
+    steps.end("take")
+    assert caplog.messages[-1] == "x: taking or releasing it failed"
+    assert "TypeError: a mistake in the plugin" in caplog.records[-1].details.getTraceback()
+    steps.holder.want(is_wanted=False)
+    steps.end("release")
+    assert steps.holder.is_held is False

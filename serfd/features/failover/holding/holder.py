@@ -25,6 +25,7 @@ from serfd.features.failover.protocol.terms import ALLOWANCE, TERM
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.system.subprocesses.command import Command
 from serfd.system.subprocesses.process import KILL_AFTER
+from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer
 from serfd.system.waiters import Waiters
 
@@ -82,6 +83,8 @@ class Holder:
         self._due_repetition: Callable[[], Awaitable[object]] | None = None
         """Passed to `repeat`, and due while the resource is held."""
         self._problem = ProblemSlot(agent.report_problem)
+        self._working = Tasks.in_plugin(agent)
+        """Never cancelled: the plugin's `stop` releases the resource, and awaits that."""
         self._rest = Waiters[None]()
         self._failure_logged_at = -math.inf
         self._retry_timer = Timer.in_plugin(agent, self._retry)
@@ -194,7 +197,8 @@ class Holder:
         if not self._state.is_busy and self._has_work():
             self._state.begin_work()
             # Not in a hook: a step may take longer than a hook may, and must not be cut off.
-            _ = self._agent.as_task(self._work()).addBoth(self._done)
+            work = self._working.start(self._work(), f"{self._name}: taking or releasing it")
+            _ = work.addCallback(self._done)
 
     def _retry(self) -> None:
         # A reload replaces the resource while `lost` fails, and the new `Holder` takes it again. If
