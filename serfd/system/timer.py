@@ -7,7 +7,7 @@ from typing import Any, Protocol, TypeAlias
 
 from serfd.base.text import function_name
 
-_ROUNDING = 1e-6
+ROUNDING = 1e-6
 """Seconds that `set_at` adds, because `now + (due - now)` can be a little less than `due`."""
 
 _Later: TypeAlias = Callable[[float, Callable[[], object]], Callable[[], None]]
@@ -64,7 +64,7 @@ class Timer:
 
     def set_at(self, due: float) -> None:
         """Call the function when `reactor.seconds()` has passed `due`; never if it is infinite."""
-        self.set(max(0.0, due - self._clock.seconds()) + _ROUNDING)
+        self.set(max(0.0, due - self._clock.seconds()) + ROUNDING)
 
     def set_within(self, delay: float) -> None:
         """Call the function after `delay` seconds, unless the pending call comes earlier."""

@@ -15,12 +15,10 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from decimal import Decimal
-from functools import partial
-from typing import Annotated, Any
+from typing import Annotated
 
 from msgspec import Meta, Struct
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.python.failure import Failure
+from twisted.internet.defer import Deferred
 
 from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.events import HEALTH_TAG, UNFIT, Status
@@ -30,7 +28,8 @@ from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.protocol.wire.ballots import Role
 from serfd.system.net.wakeup import Wakeup
 from serfd.system.subprocesses.command import Command
-from serfd.system.timer import Timer
+from serfd.system.tasks import Tasks
+from serfd.system.timer import ROUNDING
 
 ASK_INTERVAL = 0.2
 """Seconds after which a question is sent again."""
@@ -59,22 +58,13 @@ class _Run(Struct):
     """The program on this node, for one comparison."""
 
     comparison: int
+    task: Tasks
     answer: bytes | NoAnswer = NoAnswer.SILENT
     """Silent while the program runs."""
-    task: Deferred[None] | None = None
 
 
-class _Comparison(Struct):
-    """What this node knows since it has won the lease."""
-
-    number: int
-    until: float
-    """The end of the wait for scores, and then of the wait for the first of `offers_due`."""
-    scores: dict[str, Decimal | None] = {}
-    questions: dict[str, Deferred[bytes | NoAnswer]] = {}
-    """By candidate, those whose answer is awaited."""
-    offers_due: list[str] | None = None
-    """Those still to get an offer, best one first; None while the scores are collected."""
+type _Scores = dict[str, Decimal | None]
+"""By candidate, the answers so far; None if it has no score."""
 
 
 @dataclass(eq=False, repr=False)
@@ -94,19 +84,18 @@ class Scores:
     decided: Callable[[], None]
 
     def __post_init__(self) -> None:
-        self._comparison: _Comparison | None = None
+        self.is_comparing = False
+        """Whether this node holds the lease, but does not know yet that it should start."""
+        self._now: Callable[[], float] = self.agent.reactor.seconds
         self._was_held = False
-        self._timer = Timer.in_plugin(self.agent, self._go_on)
+        self._comparison = Tasks.in_plugin(self.agent)
+        self._stop_comparing = self.agent.at_stop(self._comparison.close)
+        self._all_answered = Wakeup(self.agent.reactor)
         self._runs: dict[str, _Run] = {}
         """By the voter that has asked, the last one."""
         self._ends_of_runs = Wakeup(self.agent.reactor)
         self._topic = Topic(self.name, _Ask, Encoding[bytes](bytes, bytes))
         self._end_answers = self.agent.answer(self._topic, self._reply)
-
-    @property
-    def is_comparing(self) -> bool:
-        """Whether this node holds the lease, but does not know yet that it should start."""
-        return self._comparison is not None
 
     def lease_changed(self, *, was_comparing: bool) -> None:
         """Begin a comparison if this node has won the lease, unless by a move or in a reload.
@@ -117,67 +106,75 @@ class Scores:
         if self._was_held and lease.is_held:  # a confirmation, as before a repeated start
             return
         self._was_held = lease.is_held
-        self._end_comparison()
+        self._comparison.cancel()
         # In a reload, the replaced lease has kept the resource from all other members.
         is_kept = lease.view.is_reserved and not (lease.last_holder or was_comparing)
-        if lease.is_held and not (lease.is_chosen or is_kept):
-            until = self.agent.reactor.seconds() + self.timeout
-            self._comparison = _Comparison(self.agent.random.getrandbits(48), until)
-            self._timer.set(0.0)
+        self.is_comparing = lease.is_held and not (lease.is_chosen or is_kept)
+        if self.is_comparing:
+            _ = self._comparison.start(self._compare(), f"{self.name}: comparing the scores")
 
     def close(self) -> None:
         """Answer no more, and end the programs."""
         self._end_answers()
-        self._end_questions()
+        self._stop_comparing()
         for member in list(self._runs):
             self._forget(member)
 
     # The winner of the lease.
 
-    def _end_comparison(self) -> None:
-        self._timer.cancel()
-        self._end_questions()
-        self._comparison = None
-
-    def _end_questions(self) -> None:
-        """Stop repeating the questions, which would restart a program in the next comparison."""
-        while self._comparison is not None and self._comparison.questions:
-            _cancel(self._comparison.questions.popitem()[1])
-
-    def _go_on(self) -> None:
-        """Advance the comparison: ask for scores, offer the lease to a better member, or decide."""
-        comparison = self._comparison
-        now = self.agent.reactor.seconds()
-        if comparison is None:
-            return
-        # An offer that reaches `until` was not taken, since losing the lease ends the comparison.
-        if comparison.offers_due is None and (
-            now >= comparison.until or self._has_all_scores(comparison)
-        ):
-            comparison.offers_due = self._better_candidates(comparison)
-            comparison.until = now + OFFER
-        elif comparison.offers_due and now >= comparison.until:
-            late = comparison.offers_due.pop(0)
-            comparison.until = now + OFFER
-            self.agent.logger.warning("%s: %s has not taken over", self.name, late)
+    async def _compare(self) -> None:
+        """Offer the lease to each better candidate in turn. Losing the lease cancels this."""
+        number = self.agent.random.getrandbits(48)
+        scores = await self._collect(number)
         # An operator may have moved the resource here meanwhile, whatever the scores say.
-        if comparison.offers_due == [] or self.lease.is_chosen:
-            self._end_comparison()
-            self.decided()
-            return
-        self._timer.set_at(comparison.until)
-        self._timer.set_within(ASK_INTERVAL)
-        if comparison.offers_due is None:
-            for member in self._unanswered(comparison):
-                if member not in comparison.questions:
-                    self._ask_for_score(comparison, member)
-            return
-        offered_for = min(comparison.until - now, OFFER) - OFFER_MARGIN
-        if offered_for > 0:
-            # Each offer is sent once, because it says for how long it stands. Its answer is of no
-            # use: a candidate accepts by asking for the lease.
-            offer = _Ask(comparison.number, offered_for)
-            _ = self._ask(comparison.offers_due[0], offer, timeout=ASK_INTERVAL)
+        if not self.lease.is_chosen:
+            for member in self._better_candidates(scores):
+                await self._offer(member, number)
+        self.is_comparing = False
+        self.decided()
+
+    async def _collect(self, number: int) -> _Scores:
+        """Ask the candidates until all have answered, the time is up, or an operator has chosen."""
+        until = self._now() + self.timeout
+        scores: _Scores = {}
+        being_asked: set[str] = set()
+
+        async def ask(member: str) -> None:
+            being_asked.add(member)
+            await self._ask_for_score(member, number, scores)
+            being_asked.remove(member)
+
+        await self.agent.sleep(0)  # not inside the lease's callback
+        # A question that was still repeated would restart a program in the next comparison.
+        with Tasks(self.agent.logger) as questions:
+            while self._now() < until and not self._has_all_scores(scores):
+                if self.lease.is_chosen:
+                    break
+                # The wait begins first, so that it notices an answer that comes at once.
+                pause = self._all_answered.wait(self._pause_until(until))
+                for member in self._unanswered(scores):
+                    if member not in being_asked:
+                        _ = questions.start(ask(member), f"{self.name}: asking for a score")
+                await pause
+        return scores
+
+    async def _offer(self, member: str, number: int) -> None:
+        """Invite a candidate for `OFFER` seconds, unless an operator has chosen this node."""
+        until = self._now() + OFFER
+        while not self.lease.is_chosen:
+            left = min(until - self._now(), OFFER)
+            if left <= 0:
+                self.agent.logger.warning("%s: %s has not taken over", self.name, member)
+                return
+            if left > OFFER_MARGIN:
+                # Each offer is sent once, because it says for how long it stands. Its answer is of
+                # no use: a candidate accepts by asking for the lease.
+                _ = self._ask(member, _Ask(number, left - OFFER_MARGIN), timeout=ASK_INTERVAL)
+            await self.agent.sleep(self._pause_until(until))
+
+    def _pause_until(self, until: float) -> float:
+        """Return the seconds until the next question is due, or until `until` has passed."""
+        return min(ASK_INTERVAL, until - self._now() + ROUNDING)
 
     def _candidates(self) -> list[str]:
         """Return the fit candidates, or all if none of those would take the resource."""
@@ -202,19 +199,19 @@ class Scores:
             and UNFIT + self.name not in member.tags
         ]
 
-    def _unanswered(self, comparison: _Comparison) -> list[str]:
-        return [name for name in self._candidates() if name not in comparison.scores]
+    def _unanswered(self, scores: _Scores) -> list[str]:
+        return [name for name in self._candidates() if name not in scores]
 
-    def _has_all_scores(self, comparison: _Comparison) -> bool:
+    def _has_all_scores(self, scores: _Scores) -> bool:
         # n1 has died, and its lease expires before membership knows, so it is still a candidate.
         # Its score is not waited for unless it still votes.
         lease = self.lease
         gone = "" if lease.last_holder in lease.uptimes else lease.last_holder
-        return all(name == gone for name in self._unanswered(comparison))
+        return all(name == gone for name in self._unanswered(scores))
 
-    def _better_candidates(self, comparison: _Comparison) -> list[str]:
+    def _better_candidates(self, answers: _Scores) -> list[str]:
         """Log the scores, and return the candidates whose score is higher than this node's."""
-        found = {name: comparison.scores.get(name) for name in self._candidates()}
+        found = {name: answers.get(name) for name in self._candidates()}
         shown = (
             f"{name} {'none' if score is None else score}" for name, score in sorted(found.items())
         )
@@ -230,28 +227,23 @@ class Scores:
     def _ask(self, member: str, ask: _Ask, *, timeout: float) -> Deferred[bytes | NoAnswer]:
         return self.agent.ask(member, self._topic, ask, timeout=timeout, interval=ASK_INTERVAL)
 
-    def _ask_for_score(self, comparison: _Comparison, member: str) -> None:
+    async def _ask_for_score(self, member: str, number: int, scores: _Scores) -> None:
+        """Record a candidate's score. It has none if it runs Serf, or has no program."""
         # This `allowance` is the extra time for a slow link, not the lease's setting.
         timeout = ANSWER_TIME + self.agent._agent.allowance((member,))
-        asked = self._ask(member, _Ask(comparison.number), timeout=timeout)
-        comparison.questions[member] = asked
-        _ = asked.addCallback(partial(self._answered, comparison, member))
-
-    def _answered(self, comparison: _Comparison, member: str, answer: bytes | NoAnswer) -> None:
-        """Record a candidate's score. It has none if it runs Serf, or has no program."""
-        del comparison.questions[member]
+        answer = await self._ask(member, _Ask(number), timeout=timeout)
         # The program still runs, a packet was lost, or the member's plugin has yet to start.
-        # Without an entry, `_go_on` asks again.
+        # Without an entry, `_collect` asks again.
         if answer is NoAnswer.SILENT or (
             answer is NoAnswer.ABSENT and self._is_starting_up(member)
         ):
             return
         if isinstance(answer, bytes) and _is_score(answer):
-            comparison.scores[member] = Decimal(answer.decode())
+            scores[member] = Decimal(answer.decode())
         else:
-            comparison.scores[member] = None
-        if comparison.offers_due is None and self._has_all_scores(comparison):
-            self._timer.set(0.0)
+            scores[member] = None
+        if self._has_all_scores(scores):
+            self._all_answered.wake()
 
     def _is_starting_up(self, member: str) -> bool:
         """Whether a candidate's daemon votes already, but its plugin has yet to start."""
@@ -282,8 +274,8 @@ class Scores:
             for member in list(self._runs):
                 if member == winner or member not in view.voters:
                     self._forget(member)
-            run = self._runs[winner] = _Run(ask.comparison)
-            run.task = self.agent.as_task(self._run(run))
+            run = self._runs[winner] = _Run(ask.comparison, Tasks.in_plugin(self.agent))
+            _ = run.task.start(self._run(run), f"{self.name}: running rank")
         elif ask.offered_for and (self.lease.holder == winner or not is_voter):
             # Accept the offer, by asking the winner for the lease as the target of a move does.
             # Only voters know the holder.
@@ -295,8 +287,7 @@ class Scores:
         return run.answer
 
     def _forget(self, member: str) -> None:
-        if (task := self._runs.pop(member).task) is not None:
-            _cancel(task)
+        self._runs.pop(member).task.close()
 
     async def _run(self, run: _Run) -> None:
         try:
@@ -312,10 +303,6 @@ class Scores:
         else:
             run.answer = score
         self._ends_of_runs.wake()
-
-
-def _cancel(work: Deferred[Any]) -> None:
-    work.addErrback(Failure.trap, CancelledError).cancel()
 
 
 def _is_score(text: bytes) -> bool:
