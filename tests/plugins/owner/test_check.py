@@ -7,6 +7,7 @@ import pytest
 
 from serfd.config.load import convert
 from serfd.config.services import ServiceSettings
+from serfd.features.failover.resources.groups import Groups
 from tests.plugins.owner.resources import MAJORITY, NODES, Programs, table
 
 pytestmark = pytest.mark.slow
@@ -135,6 +136,20 @@ def test_a_slow_repetition_on_a_holder_that_is_cut_off_overlaps_with_no_other(st
     with simulation.cut(["n1"], ["n2", "n3"]), simulation.cut(["n2", "n3"], ["n1"]):
         cluster.run(60)
         assert (programs.running, programs.overlaps) == ({"db@n2"}, [])
+
+
+def test_a_move_during_a_repeated_start_does_not_make_its_stop_count_as_stuck(start):
+    cluster, programs = start(db=checked("db", **MAJORITY))
+    programs.failing = {"?db@n1"}
+    programs.seconds |= {"+db@n1": 5, "-db@n1": 5}
+    cluster.run(31)
+    agent = cluster.plugin("owner").agent
+    agent.resources.move("owner:db", "n2")
+    programs.run_until(lambda: "-db@n1" in programs.calls)
+    (resource,) = agent.shared(Groups).resources
+    assert resource._holders[0].stuck_for == 0
+    cluster.run(6)
+    assert programs.story() == "+db@n1 -db@n1 +db@n2"
 
 
 # A required check that exits with 1

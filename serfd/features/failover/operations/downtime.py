@@ -11,12 +11,12 @@ from math import inf
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
 
 from serfd.base.problems import NodeProblem, ProblemSet, printable
 from serfd.events import Status
 from serfd.features.failover.operations.questions import Ask, Survey
 from serfd.features.failover.operations.reports import HELD, RELEASED, Report
+from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer
 lazy from serfd.agent.agent import Agent
 
@@ -95,6 +95,8 @@ class Downtime:
         self._down: dict[str, Down] = {}
         self._subjects_being_asked: set[str] = set()
         self._timer = Timer(self._agent.reactor, self._look)
+        self._questions = Tasks()
+        """Never cancelled: the voters must hear of a failed start, even if serfd stops next."""
         self._is_stopped = False
 
     def changed(self, report: Report) -> None:
@@ -153,7 +155,8 @@ class Downtime:
                 and facts.report.holder
                 and subject not in self._subjects_being_asked
             ):
-                _ = Deferred.fromCoroutine(self._ask(facts.report, down.outage_at - now))
+                question = self._ask(facts.report, down.outage_at - now)
+                _ = self._questions.start(question, f"Asking about {subject}")
         for subject in sorted({*map(str, listed), *self._down}):
             facts = self._facts(own.get(subject), reported.get(subject, ""))
             is_needed = needs_problem(self._down.get(subject), facts, now)

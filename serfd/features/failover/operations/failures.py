@@ -7,9 +7,8 @@ would never be a warning for long enough to raise an alert (docs/spec/leases.md 
 
 from collections.abc import Awaitable, Callable, Iterable
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
 
 from serfd.agent.cluster_view import ClusterView
 from serfd.agent.view.watches import Watch
@@ -18,6 +17,7 @@ from serfd.events import Status
 from serfd.features.failover.operations.downtime import KEEPERS_MAX
 from serfd.features.failover.operations.questions import Ask, Survey
 from serfd.features.failover.operations.reports import FAILS, Report
+from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer
 lazy from serfd.agent.agent import Agent
 
@@ -78,6 +78,8 @@ class Failures(Struct, eq=False):
     _by_resource: dict[tuple[str, str], _Failure] = {}
     _living: Watch | None = None
     """The living members; None while no resource has failed."""
+    _questions: Tasks = field(default_factory=Tasks)
+    """Never cancelled: an answer during the stop may still end an alert."""
     _is_stopped: bool = False
 
     def has_failed(self, report: Report) -> bool:
@@ -92,7 +94,7 @@ class Failures(Struct, eq=False):
             if report.fault is None:
                 return
             failure = self._by_resource[key] = _Failure(
-                self._agent, report, report.fault, lambda: Deferred.fromCoroutine(self._ask(key))
+                self._agent, report, report.fault, lambda: self._begin_question(key)
             )
             if self._living is None:
                 self._living = ClusterView(self._agent).watch(
@@ -134,6 +136,9 @@ class Failures(Struct, eq=False):
     def _plan_question(self, failure: _Failure, delay: float) -> None:
         if not self._is_stopped:
             failure.timer.set_within(delay)
+
+    def _begin_question(self, key: tuple[str, str]) -> None:
+        _ = self._questions.start(self._ask(key), "Asking about a failed resource")
 
     async def _ask(self, key: tuple[str, str]) -> None:
         """Ask the holder and voters; end the warning if the resource works, or else ask again."""

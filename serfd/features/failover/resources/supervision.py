@@ -8,9 +8,6 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Protocol, TypeAlias
 
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.python.failure import Failure
-
 from serfd.base.limits import Backoff
 from serfd.base.problems import NodeProblem
 from serfd.features.failover.holding.commands import HolderError, run_command
@@ -21,7 +18,9 @@ from serfd.features.failover.protocol.holder_state import RETRY_MIN
 from serfd.features.failover.resources.unit_watch import UnitState
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.system.subprocesses.command import Command
+from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer
+from serfd.system.waiters import shielded
 
 INTERVAL = 10.0
 """Seconds between two tests of a resource that is held."""
@@ -101,7 +100,7 @@ class Supervision:
         """The reactor's time before which the next of those starts must not begin."""
         self._is_test_fresh = False
         """Whether `changed` is being called with the result of a test."""
-        self._testing: Deferred[tuple[str, Step | None]] | None = None
+        self._testing = Tasks.in_plugin(self.agent)
         self._timer = Timer.in_plugin(self.agent, self._begin_round)
 
     def is_working(self, *, counts_check: bool) -> bool | None:
@@ -127,8 +126,7 @@ class Supervision:
     def holder_changed(self) -> None:
         """Forget all results, and test the resource from now on if it is held."""
         self._timer.cancel()
-        if self._testing is not None:
-            self._testing.cancel()
+        self._testing.cancel()
         self._failed_checks = self._fruitless_restarts = 0
         self.condition = UNTESTED
         self.fault = None
@@ -138,15 +136,11 @@ class Supervision:
 
     def _begin_round(self) -> None:
         # Not in the timer's call, which would be cut off at `hook_timeout`.
-        _ = self.agent.as_task(self._round()).addErrback(Failure.trap, CancelledError)
+        _ = self._testing.start(self._round(), f"{self.name}: testing it")
 
     async def _round(self) -> None:
         """Test the resource once, start it again if that is due, and schedule the next test."""
-        self._testing = self.agent.as_task(self._test())
-        try:
-            error, start_unit = await self._testing
-        finally:
-            self._testing = None
+        error, start_unit = await self._test()
         self._failed_checks = self._failed_checks + 1 if error else 0
         self._judge(error)
         # Fewer failures than `FAILURES` decide nothing: the last verdict stands.
@@ -177,7 +171,8 @@ class Supervision:
         if not self._fruitless_restarts or now() >= self._pause_ends_at:
             if not self.holder.error:  # else the holder is repeating a start that has failed
                 self.holder.repeat(partial(self.when_granted, start))
-                await self.holder.settled()
+                # Cancelling `settled` would tell the lease that the step is abandoned.
+                await shielded(self.agent.as_task(self.holder.settled()))
             self._fruitless_restarts += 1
             self._pause_ends_at = now() + _PAUSES.pause(self._fruitless_restarts)
         left: float = self._pause_ends_at - now()
