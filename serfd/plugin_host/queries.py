@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from msgspec import structs
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -21,6 +20,7 @@ from serfd.events import Query
 from serfd.plugin_host.delivery.runner import PluginRunner
 from serfd.plugin_host.hook_calls import call_for
 from serfd.plugin_host.loading.building import in_call_order
+from serfd.system.tasks import Tasks
 
 QUERIES_MAX = 64
 """The most queries that plugins work on at the same time; further ones are left unanswered. The
@@ -45,6 +45,7 @@ class QueryRouter:
         self._hearers: Sequence[PluginRunner] = ()
         """The plugins that get all queries, even those that others answer."""
         self._hearing_by_plugin: Counter[str] = Counter()
+        self._tasks = Tasks(log)
         self._limited_log = LimitedLog(log)
         self._in_progress = Shares(QUERIES_MAX, QUERIES_SHARE)
 
@@ -64,7 +65,7 @@ class QueryRouter:
     def received(self, query: Query) -> None:
         """Let the plugins hear and answer a query, in a later iteration of the reactor."""
         for runner in self._hearers:
-            _ = Deferred.fromCoroutine(self._let_hear(runner, query))
+            _ = self._tasks.start(self._let_hear(runner, query), "Passing a query to a plugin")
         self._seek_answer(query)
 
     async def _let_hear(self, runner: PluginRunner, query: Query) -> None:
@@ -100,9 +101,7 @@ class QueryRouter:
                 log.warning("queries in progress: %s; leaving further ones unanswered", refusal)
             return
         self._in_progress.take(asker)
-        _ = Deferred.fromCoroutine(self._ask(query, asker)).addErrback(
-            lambda failure: log.error("Asking plugins failed", extra={"details": failure})
-        )
+        _ = self._tasks.start(self._ask(query, asker), "Asking plugins")
 
     async def _ask(self, query: Query, asker: str | None) -> None:
         """Offer a query to one plugin after another, until one answers or its time is up.

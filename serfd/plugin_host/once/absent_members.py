@@ -12,13 +12,12 @@ over.
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from twisted.internet.defer import Deferred
-
 from serfd.agent.agent import Agent
 from serfd.agent.outages.rules import MEETING_TIME
 from serfd.events import Member, MemberEvent, MemberEventKind
-from serfd.plugin_host.once.ledger import PAUSE, Poll
+from serfd.plugin_host.once.ledger import PAUSE
 from serfd.plugin_host.once.poller import Poller
+from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer
 
 
@@ -34,6 +33,7 @@ class AbsentMembers:
 
     def __post_init__(self) -> None:
         self._timer = Timer(self._agent.reactor, self._look)
+        self._asking = Tasks()
         self._due_at = self._agent.reactor.seconds() + MEETING_TIME
         self._reported_elsewhere: set[str] = set()
 
@@ -45,6 +45,7 @@ class AbsentMembers:
         """Report nobody; return whether some member was still to be reported."""
         was_due = self._timer.is_set and bool(self._absent())
         self._timer.cancel()
+        self._asking.cancel()
         return was_due
 
     def _absent(self) -> tuple[Member, ...]:
@@ -64,9 +65,10 @@ class AbsentMembers:
         self._timer.set(PAUSE)
         if can_tell and not self._has_asked:
             self._has_asked = True
-            _ = Deferred.fromCoroutine(self._poller.check_briefly(event)).addCallback(self._asked)
+            _ = self._asking.start(self._ask(event), "Asking about absent members")
 
-    def _asked(self, poll: Poll) -> None:
+    async def _ask(self, event: MemberEvent) -> None:
+        poll = await self._poller.check_briefly(event)
         self._reported_elsewhere = {
             item.member.name for item in poll.items if item.member and item.call
         }

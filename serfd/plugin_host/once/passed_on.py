@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from serfd.agent.mailbox import MAILBOX_SIZE
 from serfd.events import MemberEvent, UserEvent
 from serfd.plugin_host.once.ledger import PAUSE, Poll
 from serfd.plugin_host.once.poller import Poller
+from serfd.system.tasks import Tasks
 
 
 @dataclass(eq=False, repr=False)
@@ -28,6 +28,7 @@ class PassedOn:
 
     def __post_init__(self) -> None:
         self._events: deque[tuple[MemberEvent | UserEvent, Callable[[Poll], None]]] = deque()
+        self._following = Tasks()
 
     def __len__(self) -> int:
         return len(self._events)
@@ -44,11 +45,12 @@ class PassedOn:
             return False
         self._events.append((event, ended))
         if len(self._events) == 1:
-            _ = Deferred.fromCoroutine(self._follow())
+            _ = self._following.start(self._follow(), "Following an event that was passed on")
         return True
 
     def clear(self) -> None:
         """Stop following the events."""
+        self._following.cancel()
         self._events.clear()
 
     async def _follow(self) -> None:
@@ -58,6 +60,6 @@ class PassedOn:
             poll = await self._poller.check(event)
             if poll.open_items and poll.must_wait:
                 await deferLater(self._reactor, PAUSE)
-            elif self._events:  # unless they were cleared meanwhile
+            else:
                 self._events.popleft()
                 ended(poll)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred
 
 from serfd.agent import asking
 from serfd.agent.agent import Agent
@@ -24,6 +24,7 @@ from serfd.plugin_host.once.member_view import MemberView
 from serfd.plugin_host.once.messages import GOES_LAST, ITEMS_MAX, OnceAnswer, OnceQuestion, Purpose
 from serfd.plugin_host.once.peers import Lack
 from serfd.protocol.serf.recent_ring import RING_SIZE
+from serfd.system.waiters import gathered
 
 WAVE_MAX = 64
 """Members are asked in waves of 1, 2, 4 … up to this size."""
@@ -141,7 +142,7 @@ class Poller:
                         found.superseded.add(event_of[item])
 
         for wave in _in_waves(members & self._view.others()):
-            await gatherResults([Deferred.fromCoroutine(ask(member)) for member in wave])
+            await gathered([Deferred.fromCoroutine(ask(member)) for member in wave])
         return found
 
     async def claim_last(self, event: MemberEvent | UserEvent) -> Poll:
@@ -167,7 +168,7 @@ class Poller:
         lacking: set[str] = set()
         for part in _in_parts(items):
             for wave in _in_waves(reached - lacking):
-                said = await gatherResults([self._request(member, poll, part) for member in wave])
+                said = await gathered([self._request(member, poll, part) for member in wave])
                 for member, answer in zip(wave, said, strict=True):
                     if answer is NoAnswer.SILENT:
                         reached.remove(member)
@@ -208,7 +209,7 @@ class Poller:
     async def _ask_together(self, poll: Poll, names: Iterable[str]) -> None:
         open_items = poll.open_items
         asked = [Deferred.fromCoroutine(self._ask(poll, name, open_items)) for name in names]
-        await gatherResults(asked)
+        await gathered(asked)
 
     async def _ask(self, poll: Poll, member: str, open_items: Sequence[Item]) -> None:
         """Ask one member about the open items, and repeat the question if it may have been lost."""
