@@ -18,6 +18,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
 from serfd.hooks import Agent, Backoff, Bucket, Timer
+from serfd.hooks._bundled import Tasks
 
 from .ended import Ended
 from .engine import Container, Engine, EngineError, EngineEvent, Listed
@@ -88,7 +89,7 @@ class Follower:
         self._retry_unreadable_at = inf
         self._compare_at = inf
         self._comparisons = Bucket(COMPARISONS_MAX, _BURST)
-        self._connection_task: Deferred[None] = succeed(None)
+        self._connection = Tasks(self.agent.logger)
         self._idle_wait: Deferred[bool] = succeed(result=False)
 
     def resume(self, containers: Iterable[str], since: float) -> None:
@@ -102,13 +103,12 @@ class Follower:
 
     def follow(self, engine: Engine, interval: float) -> None:
         """Follow this engine's events, and read its container list at least every `interval` s."""
-        self._connection_task.cancel()
-        self._connection_task = Deferred.fromCoroutine(self._stay_connected(engine, interval))
-        _ = self._connection_task.addErrback(lambda failure: failure.trap(CancelledError))
+        self._connection.cancel()
+        _ = self._connection.start(self._stay_connected(engine, interval), "following the engine")
 
     def stop(self) -> None:
         """Close the connections to the engine, and stop watching the containers' processes."""
-        self._connection_task.cancel()
+        self._connection.cancel()
         self._exits.watch({})
 
     def attend_to(self, containers: Iterable[Container]) -> None:
@@ -175,12 +175,11 @@ class Follower:
         # those changes.
         networks = Deferred.fromCoroutine(engine.events("network", self._happened))
         _ = networks.addErrback(lambda failure: failure.trap(EngineError, CancelledError))
-        recall: Deferred[None] = succeed(None)
+        recall = Tasks(self.agent.logger)
         try:
             await engine.identify()
             self.signs.is_podman = engine.is_podman
-            recall = Deferred.fromCoroutine(self._recall_stops(engine))
-            _ = recall.addErrback(lambda failure: failure.trap(CancelledError))
+            _ = recall.start(self._recall_stops(engine), "asking for past events")
             # Events may have been missed, so all details are read again.
             self.ended.to_read_next.update(self.ended.containers)
             self._stale_ids = {*self._listed}

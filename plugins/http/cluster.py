@@ -5,9 +5,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
-
 from serfd.hooks import (
     ClusterDeploys,
     ClusterStatus,
@@ -17,6 +14,7 @@ from serfd.hooks import (
     LastInstance,
     Struct,
 )
+from serfd.hooks._bundled import Tasks
 
 from .access import Right
 from .directory import member_named
@@ -106,11 +104,8 @@ class Cluster:
             finally:
                 stream.close()
 
-        def log_failure(why: Failure) -> None:
-            call.agent.logger.error("a drain or a return failed", extra={"details": why})
-
         def begin(stream: HttpStream) -> Callable[[], object]:
-            _ = Deferred.fromCoroutine(report(stream)).addErrback(log_failure)
+            _ = Tasks(call.agent.logger).start(report(stream), "a drain or a return")
             return lambda: None  # a drain goes on without its client
 
         return self.streams.answer(form, begin)

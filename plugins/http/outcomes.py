@@ -4,12 +4,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.python.failure import Failure
-
 from serfd.hooks import HttpAnswer, HttpStream, UserEvent
 from serfd.hooks._bundled import (
     EventWait,
+    Tasks,
     event_wait,
     events_stored,
     summary_of,
@@ -89,12 +87,8 @@ class Outcomes:
             finally:
                 stream.close()
 
-        def log_failure(why: Failure) -> None:
-            if not why.check(CancelledError):
-                call.agent.logger.error("the wait for an event failed", extra={"details": why})
-
         def begin(stream: HttpStream) -> Callable[[], object]:
-            return Deferred.fromCoroutine(follow(stream)).addErrback(log_failure).cancel
+            return Tasks(call.agent.logger).start(follow(stream), "the wait for an event").cancel
 
         return form, begin
 

@@ -25,7 +25,7 @@ from serfd.hooks import (
     Timer,
     Topic,
 )
-from serfd.hooks._bundled import request
+from serfd.hooks._bundled import Tasks, request
 
 from ..messages import MessageGate, Refused
 from ..timing import EXCHANGE_INTERVAL
@@ -85,6 +85,7 @@ class RecordExchange:
         self.rounds_ended = 0
         self._is_asking = False
         self._is_urgent = True
+        self._tasks = Tasks.in_plugin(self.agent)
         self._timer = Timer.in_plugin(self.agent, self._begin_round)
         self.agent.answer(_INDEX, self._index)
         self.agent.answer(_PAGE, self._page)
@@ -127,7 +128,7 @@ class RecordExchange:
 
     def _begin_round(self) -> None:
         if not self._is_asking:  # as a task, because silent members may outlast a hook's timeout
-            _ = self.agent.as_task(self._round())
+            _ = self._tasks.start(self._round(), "Exchanging the records of deploys")
 
     async def _round(self) -> None:
         # A routine round needs one member's answer for each service, or asks nobody. It still

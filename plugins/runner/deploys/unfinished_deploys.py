@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from serfd.hooks import Agent, BoundedMap, Status, Timer
-from serfd.hooks._bundled import may_act, situation_of
+from serfd.hooks._bundled import Tasks, may_act, situation_of
 
 from ..slots import REPORTS_MAX
 from ..timing import INQUIRY_INTERVAL, UNAWARE_TIME
@@ -37,6 +37,7 @@ class UnfinishedDeploys:
     def __post_init__(self) -> None:
         self._doubted_since: BoundedMap[str, float] = BoundedMap(REPORTS_MAX)
         """By a deploy's id, since when no member has been found at work; on the reactor's clock."""
+        self._tasks = Tasks.in_plugin(self.agent)
         self._timer = Timer.in_plugin(self.agent, self._inquire)
 
     def plan(self) -> None:
@@ -53,7 +54,7 @@ class UnfinishedDeploys:
         # ended long ago.
         if may_act.may_take_turns(situation_of(self.agent)) and self.exchange.is_settled:
             for record in self._unfinished():
-                _ = self.agent.as_task(self._settle(record))
+                _ = self._tasks.start(self._settle(record), "Asking about an unfinished deploy")
 
     async def _settle(self, record: StoredDeploy) -> None:
         """End the entries of members that are gone, and poll one living, unfinished member."""
