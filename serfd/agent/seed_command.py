@@ -11,6 +11,7 @@ from serfd.config.redaction import redacted
 from serfd.system.net.alarm import repeat
 from serfd.system.net.resolve import ADDRESSES_MAX
 from serfd.system.subprocesses.process import LookUp, inherited_environment, last_lines, run_process
+from serfd.system.tasks import Tasks
 
 TIMEOUT = Seconds(30.0)
 
@@ -23,7 +24,8 @@ async def printed_addresses(reactor: Any, command: str, look_up: LookUp) -> list
     Raises ValueError, which does not repeat the command, because it may contain credentials.
     """
     # In an application's asyncio loop, nothing tells Twisted that a child has ended.
-    reaping = repeat(reactor, _REAP_INTERVAL, reapAllProcesses)
+    reaping = Tasks()
+    _ = reaping.start(repeat(reactor, _REAP_INTERVAL, reapAllProcesses), "Reaping a command")
     try:
         result = await run_process(
             reactor,
@@ -36,7 +38,7 @@ async def printed_addresses(reactor: Any, command: str, look_up: LookUp) -> list
     except OSError as error:
         raise ValueError(f"cannot run it: {error.strerror}") from None
     finally:
-        reaping.cancel()
+        reaping.close()
     if result.timed_out:
         raise ValueError(f"it took longer than {TIMEOUT:g} s")
     words = decode(result.stdout).replace(",", " ").split()

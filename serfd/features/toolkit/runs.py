@@ -13,7 +13,6 @@ from math import inf
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.python.failure import Failure
 
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
@@ -21,6 +20,7 @@ from serfd.config.durations import Seconds
 from serfd.events import Member, Service
 from serfd.features.toolkit.run_progress import RunProgress, service_names
 from serfd.plugin_host.api.plugin_agent import PluginAgent
+from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer
 from serfd.system.waiters import Waiters
 
@@ -74,7 +74,8 @@ class Runs:
         self._held_off_until = -inf
         self._first_unread_change_at: float | None = None
         self._work = _Work.NONE
-        self._running: Deferred[Any] | None = None
+        self._tasks = Tasks(self._agent.logger)
+        self._running: Deferred[float | None] | None = None
         self._last_run = Waiters[None]()
         self._end_report = self._agent.report_unfinished(self._unfinished)
 
@@ -201,18 +202,12 @@ class Runs:
                 self._first_unread_change_at = None
                 self._work = _Work.RUNNING
                 # Not in the hook: a run may take longer than a hook may.
-                self._running = work = Deferred.fromCoroutine(self._run())
-                _ = work.addErrback(self._log_error).addCallback(self._done)
+                self._running = self._tasks.start(self._run(), f"Keeping {self.subject} up to date")
+                _ = self._running.addCallback(self._done)
             case _Work.RUNNING:
                 self._work = _Work.RUNNING_AND_DUE
             case _Work.RUNNING_AND_DUE | _Work.STOPPING:
                 pass
-
-    def _log_error(self, failure: Failure) -> None:
-        if not failure.check(CancelledError):
-            self._agent.logger.error(
-                "Keeping %s up to date failed", self.subject, extra={"details": failure}
-            )
 
     def _done(self, repeat_in: float | None) -> None:
         previous, self._work = self._work, _Work.NONE

@@ -12,9 +12,8 @@ from math import inf
 from typing import NamedTuple
 lazy from ssl import SSLContext
 
-from twisted.internet.defer import CancelledError, Deferred, TimeoutError
+from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.error import ConnectError
-from twisted.python.failure import Failure
 
 from serfd.base.limits import Backoff
 from serfd.base.problems import PRINTED, NodeProblem, ProblemSlot
@@ -26,6 +25,7 @@ from serfd.system.http.exchange import Url, tls_context
 from serfd.system.http.fetch import Request, fetch
 from serfd.system.subprocesses.command import Command, argv_of
 from serfd.system.subprocesses.process import as_one_line, last_lines
+from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer
 
 ASK_AGAIN = Backoff(first=0.05, longest=2.0)
@@ -87,7 +87,7 @@ class Verifier:
         """
         self._problem = ProblemSlot(self._agent.report_problem)
         self._question: VersionQuestion | None = None
-        self._asking: Deferred[None] | None = None
+        self._asking = Tasks(self._agent.logger)
         self._tls: SSLContext | None = None
         self._repeated_reloads = 0
         self._behind_since = inf
@@ -116,18 +116,15 @@ class Verifier:
             # Drains wait for the new version, unless the program has stopped answering anyway.
             if not self._is_silent:
                 self.hold(f"{question.target} is not yet in use")
-        if self._asking is None:
-            self._asking = Deferred.fromCoroutine(self._follow(question))
-            _ = self._asking.addErrback(Failure.trap, CancelledError)
+        if not self._asking:
+            _ = self._asking.start(self._follow(question), f"Verifying {question.target}")
 
     def pause(self) -> None:
         """Ask nothing until the next `expect`, because the program is being reloaded."""
         if self._silence_timer.is_set:
             self._silence_left_at_reload = self._silence_timer.due - self._agent.reactor.seconds()
             self._silence_timer.cancel()
-        asking, self._asking = self._asking, None
-        if asking is not None:
-            asking.cancel()
+        self._asking.cancel()
 
     def close(self) -> None:
         """Ask no longer, and end all that has followed from the answers."""

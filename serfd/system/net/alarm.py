@@ -4,11 +4,10 @@ The driver needs only one timer, which it moves to the node's next due time afte
 """
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Protocol
 
 from msgspec import Struct
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import maybeDeferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 
@@ -28,18 +27,14 @@ class Clock(Protocol):
         """Call `function` after `delay` seconds."""
 
 
-def repeat(clock: Any, interval: float, function: Callable[[], object]) -> Deferred[None]:
-    """Wait, call `function` and wait for its Deferred, until that fails or this is cancelled.
+async def repeat(clock: Any, interval: float, function: Callable[[], object]) -> None:
+    """Wait, call `function` and await its result, until that fails or this is cancelled.
 
     Unlike `LoopingCall`, it does not install the global reactor in an embedding application.
     """
-
-    async def loop() -> None:
-        with suppress(CancelledError):
-            while True:
-                await deferLater(clock, interval, function)
-
-    return Deferred.fromCoroutine(loop())
+    while True:
+        await deferLater(clock, interval)
+        await maybeDeferred(function)
 
 
 class Alarm(Struct, eq=False):

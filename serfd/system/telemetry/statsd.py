@@ -7,12 +7,12 @@ from math import inf
 from typing import Final
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.python.failure import Failure
 
 from serfd.base.metrics import Metrics
 from serfd.config.settings import METRICS_PORT
 from serfd.protocol.effects import Address
 from serfd.system.net.resolve import resolve
+from serfd.system.tasks import Tasks
 from serfd.system.telemetry.sinks import RETRY_MAX, LineBuffer, OutageLog, Reactor
 
 DATAGRAM_MAX: Final = 1400
@@ -33,28 +33,37 @@ class Statsd:
         self._target: Address | None = None
         self._socket: socket.socket | None = None
         self._look_up_due = 0.0
-        self._is_stopped = False
+        self._lookups = Tasks()
 
     def send(self, lines: Sequence[bytes]) -> None:
         """Send the lines in datagrams, as soon as the name is resolved."""
         self._waiting.add(lines)
         if self._reactor.seconds() >= self._look_up_due:
             self._look_up_due = inf  # no second lookup while this one runs
-            _ = Deferred.fromCoroutine(self._look_up()).addErrback(self._failed)
+            _ = self._lookups.start(self._look_up(), "Looking up the statsd server")
         self._send_waiting()
 
     def stop(self) -> Deferred[None]:
         """Send nothing more; lines that still wait are lost."""
-        self._is_stopped = True
+        self._lookups.close()
         if self._socket is not None:
             self._socket.close()
             self._socket = None
         return succeed(None)
 
     async def _look_up(self) -> None:
+        try:
+            await self._find_target()
+        except (ValueError, OSError) as error:
+            self._look_up_due = self._reactor.seconds() + RETRY_MAX
+            self._outage.failed(str(error))
+        else:
+            self._send_waiting()
+
+    async def _find_target(self) -> None:
         found = await resolve(self._reactor, self._address, default_port=METRICS_PORT)
         self._look_up_due = self._reactor.seconds() + LOOK_UP_INTERVAL
-        if self._target not in found and not self._is_stopped:
+        if self._target not in found:
             # IPv4 first: many servers that have both addresses listen on IPv4 only, and over UDP
             # no error would show it.
             target = min(found, key=lambda address: ":" in address.host)
@@ -65,12 +74,6 @@ class Statsd:
                 self._socket.close()
             self._socket = opened
             self._target = target
-        self._send_waiting()
-
-    def _failed(self, failure: Failure) -> None:
-        failure.trap(ValueError, OSError)
-        self._look_up_due = self._reactor.seconds() + RETRY_MAX
-        self._outage.failed(failure.getErrorMessage())
 
     def _send_waiting(self) -> None:
         if self._socket is None or self._target is None:

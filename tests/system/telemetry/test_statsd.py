@@ -165,3 +165,16 @@ def test_a_socket_that_the_system_refuses_is_reported_and_opened_later(
     clock.advance(0)
     assert udp.recv(65536) == b"a:1|c\nb:1|c\n"
     statsd.stop()
+
+
+def test_a_stop_ends_the_lookup_without_a_warning(
+    clock: Clock, metrics: Metrics, caplog: pytest.LogCaptureFixture
+) -> None:
+    names = Names(clock)
+    statsd = Statsd("statsd:8125", metrics, names)
+    statsd.send([b"a:1|c\n"])
+    statsd.stop()
+    clock.advance(RETRY_MAX)
+    statsd.send([b"b:1|c\n"])
+    assert names.lookups == 1
+    assert caplog.messages == []

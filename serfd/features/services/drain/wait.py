@@ -9,11 +9,11 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import lru_cache
 from itertools import islice
 from math import inf
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from serfd.agent.asking import INTERVAL
@@ -36,6 +36,7 @@ from serfd.features.services.withdrawals import WHOLE_NODE, Withdrawal
 from serfd.protocol.wire import drain_messages as wire
 from serfd.protocol.wire.drain_messages import Apply, Count, Progress
 from serfd.system.net.wakeup import Wakeup
+from serfd.system.tasks import Tasks
 
 TRAILERS_MAX = 4096
 """The most versions of members' metadata that a drain keeps decoded while it waits for readers."""
@@ -85,7 +86,7 @@ class DrainWait:
         """Whether the node is handing over its resources. The wait does not time out meanwhile: the
         handover ends at the same deadline, and only its result names the resources that stayed."""
         self._wakeup = Wakeup(node.reactor)
-        self._open_questions: set[Deferred[None]] = set()
+        self._open_questions = Tasks()
         self._unsubscribe = node.subscribe(self._happened)
 
     async def drain(self, withdrawal: Withdrawal, keep: int, *, force: bool) -> DrainState:
@@ -107,7 +108,7 @@ class DrainWait:
             self._context.claims.pop(self.number, None)
             if is_node:
                 self._context.parts.resources.deciding.discard(self.number)
-            self._end_questions()
+            self._open_questions.cancel()
         storing = self._outcome_of(stored)
         # The handover runs alongside the wait for the readers, which also waits for its end.
         handover = self._hand_over() if is_node else None
@@ -160,7 +161,7 @@ class DrainWait:
 
     def close(self) -> None:
         """Cancel the open questions to other members and stop following events, after the drain."""
-        self._end_questions()
+        self._open_questions.cancel()
         self._unsubscribe()
 
     def _happened(self, event: Event) -> None:
@@ -180,15 +181,12 @@ class DrainWait:
         *,
         interval: float = INTERVAL,
     ) -> None:
-        def ended(_: object) -> None:
-            self._open_questions.discard(question)
+        async def ask() -> None:
+            answer = await self._context.ask(member, message, interval=interval)
+            round_.answered(member, answer)
             self._wake_if_done(round_)
 
-        question = self._context.ask(member, message, interval=interval).addCallback(
-            partial(round_.answered, member)
-        )
-        self._open_questions.add(question)
-        _ = question.addErrback(Failure.trap, CancelledError).addCallback(ended)
+        _ = self._open_questions.start(ask(), "Asking a member about a drain")
 
     def _wake_if_done(self, round_: PeerRound | ReaderRound) -> None:
         """Wake the sleeping drain if the answer that `round_` has just received may let it go on.
@@ -207,10 +205,6 @@ class DrainWait:
             is_due = True  # The answer may mean that the drain must be refused.
         if is_due:
             self._wakeup.wake()
-
-    def _end_questions(self) -> None:
-        while self._open_questions:
-            self._open_questions.pop().cancel()
 
     # The peers.
 
@@ -406,11 +400,11 @@ class DrainWait:
             if not (node.trust or is_hopeless):
                 waiting[node.name] = node.trust.reason
             if not waiting:
-                self._end_questions()
+                self._open_questions.cancel()
                 return True
             until = self._now + BURST_PAUSE if is_burst else inf
             await self._pause("readers", waiting, until=until)
-        self._end_questions()
+        self._open_questions.cancel()
         return False
 
     def _ask_readers(self) -> bool:

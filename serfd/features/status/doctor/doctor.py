@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from random import Random
 from typing import Any
 
-from msgspec import Struct, structs
+from msgspec import Struct, field, structs
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -36,6 +36,7 @@ from serfd.features.status.doctor.visit import Visit
 from serfd.protocol.effects import Address
 from serfd.system.net import interfaces
 from serfd.system.net.sockets import ANYWHERE
+from serfd.system.tasks import Tasks
 from serfd.system.waiters import gathered
 
 SAMPLE = 4
@@ -84,6 +85,7 @@ class Doctor(Struct, eq=False):
     _rng: Random
     advise: Callable[[], list[NodeProblem]] = list
     """Returns the warnings about this node's settings. Set by the daemon."""
+    _routine: Tasks = field(default_factory=lambda: Tasks(_log))
     _running: int = 0
     _examined_at: float = -math.inf
     _whole_sample_began_at: float = -math.inf
@@ -168,8 +170,8 @@ class Doctor(Struct, eq=False):
 
     def _tick(self) -> None:
         if self._begin_if_due():
-            routine = Deferred.fromCoroutine(self._examine_itself())
-            _ = routine.addErrback(_logged).addBoth(self._tick_later)
+            routine = self._routine.start(self._examine_itself(), "Examining this node")
+            _ = routine.addCallback(self._tick_later)
         else:
             self._tick_later()
 
