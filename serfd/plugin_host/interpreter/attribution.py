@@ -9,7 +9,7 @@ from serfd.plugin_host.hook_calls import HookCall
 from serfd.system.net.threads import CURRENT_POOL
 
 
-class Tasks(Protocol):
+class TaskKeeper(Protocol):
     """What the loop needs of a plugin's `PluginTasks`."""
 
     pool: str
@@ -28,7 +28,7 @@ class Tasks(Protocol):
 class Owner(NamedTuple):
     """The call of a plugin on whose behalf the loop works."""
 
-    tasks: Tasks
+    tasks: TaskKeeper
     call: HookCall
 
     def take_over(self, context: Context) -> None:
