@@ -7,12 +7,11 @@ serfd would run twice. The first line is JSON; a second one says that the latest
 import os
 from collections.abc import Sequence
 from contextlib import suppress
-from hashlib import sha256
 from pathlib import Path
 
 import msgspec
 
-from serfd.hooks._bundled import RunRecord
+from serfd.hooks._bundled import RunRecord, sha256
 
 from .run import Run, digest
 

@@ -11,7 +11,6 @@ from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias
-lazy import shutil  # loads three compression libraries, which a daemon without programs is spared
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, execute
@@ -198,12 +197,19 @@ def _find_command(argv: tuple[str, ...], path: str) -> _Found | OSError | ValueE
 def _find_program(argv: Sequence[str], path: str) -> str:
     """Return the path of the program. Raises OSError if it does not exist or is not executable."""
     program = argv[0] if argv else ""
-    found = shutil.which(program, path=path)
-    if found is None:
-        is_there = shutil.which(program, os.F_OK, path) or os.path.isdir(program)
-        number = errno.EACCES if is_there else errno.ENOENT
-        raise OSError(number, os.strerror(number), program)
-    return found
+    # Not with `shutil.which`, whose module loads three compression libraries.
+    if "/" in program:
+        places = [program]
+    else:
+        places = [os.path.join(folder, program) for folder in path.split(":")] if path else []
+    is_there = False
+    for place in places:  # one by one, because a later folder may be on a disk that hangs
+        if os.path.exists(place) and not os.path.isdir(place):
+            if os.access(place, os.X_OK):
+                return place
+            is_there = True
+    number = errno.EACCES if is_there or os.path.isdir(program) else errno.ENOENT
+    raise OSError(number, os.strerror(number), program)
 
 
 def _start_shell(
