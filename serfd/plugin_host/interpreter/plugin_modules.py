@@ -53,13 +53,17 @@ class Source(NamedTuple):
 
 _sources: dict[str, Source] = {}
 """By the name of the module."""
+_earlier_versions: set[str] = set()
+"""The names of all `_EarlierVersion`s. A search of `sys.modules` would write to the reference count
+of each module, and so cost a fork 1 MiB of its shared memory."""
 
 
 def offer_to_workers(name: str, source: Source) -> None:
     """Let workers that start from now on import the module of this name."""
     # An edit may be undone after a pickle has named the modules of that version.
-    for known, module in list(sys.modules.items()):
-        if type(module) is _EarlierVersion:
+    while _earlier_versions:
+        known = _earlier_versions.pop()
+        if type(sys.modules.get(known)) is _EarlierVersion:
             del sys.modules[known]
     _arrive({name: source})
     # A plugin's own process has inherited the entry as a plain string.
@@ -137,6 +141,7 @@ class _EarlierVersion(ModuleType):
 
     @classmethod
     def create_module(cls, spec: ModuleSpec) -> ModuleType:
+        _earlier_versions.add(spec.name)
         return cls(spec.name)
 
     @staticmethod
