@@ -29,6 +29,7 @@ from serfd.config.outside_types import typed
 from serfd.config.redaction import known_secrets
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.plugin_host.api.plugin_agent import PluginAgent
+from serfd.plugin_host.child.template import Template
 from serfd.plugin_host.interpreter.plugin_modules import forget_module, loaded_module
 from serfd.plugin_host.loading.building import LoadedPlugin as LoadedPlugin
 from serfd.plugin_host.loading.building import Prepared, build, prepare
@@ -48,7 +49,6 @@ from serfd.plugin_host.loading.traits import declared_traits
 lazy from serfd.plugin_host.child.process import Spawn
 lazy from serfd.plugin_host.child.stand_in import build_in
 lazy from serfd.plugin_host.child.supervisor import Child
-lazy from serfd.plugin_host.child.template import Template
 
 LOAD_TIME = 30.0
 """The fewest seconds that a plugin gets for its import or `__init__`, without a `load_timeout`."""
@@ -220,6 +220,7 @@ class Loader:
             self.refused(refusal)
         with ExitStack() as always, ExitStack() as undo_all:
             always.callback(self._end_template)
+            await self._take_first_template()
             checked = {}
             for name, table in self._enabled.tables.items():
                 undo_all.enter_context(self._cleanups_on_failure[name])
@@ -402,16 +403,20 @@ class Loader:
         await child.prepare(blocking=self._blocking, template=await self._ready_template())
         return child
 
+    async def _take_first_template(self) -> None:
+        """Use the template that the daemon has forked at its start, if there is one."""
+        self._template = Template.take_first()
+        if self._template is not None and not await self._read(self._template.wait_until_ready):
+            self._end_template()
+
     async def _ready_template(self) -> Template | None:
         """Return the template of this loading, and start it if needed.
 
-        Simulated processes have none, and for a single process a fork would only cost time.
+        Simulated processes have none, and for a single process a new one would only cost time.
         """
-        if self.spawn is not None or not self._may_fork:
-            return None
-        if self._template is None:
+        if self._template is None and self.spawn is None and self._may_fork:
             with suppress(OSError):  # the plugin's process then fails too, and names the cause
-                self._template = Template()
+                self._template = Template.start()
                 await self._read(self._template.wait_until_ready)
         return self._template
 

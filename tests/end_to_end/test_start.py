@@ -204,7 +204,7 @@ def test_a_daemon_without_a_key_imports_no_large_library_that_it_does_not_use(
         unused.add("tomli")
     agent = agents.start("serfd", "n1", env={"PYTHONPROFILEIMPORTTIME": "1"}, **more)
     imported = {line.rpartition("|")[2].strip() for line in agent.log().splitlines()}
-    assert ("serfd.hooks" if has_plugin else "serfd.agent.agent") in imported
+    assert ("serfd.plugin_host.child.server" if has_plugin else "serfd.agent.agent") in imported
     assert imported & unused == set()
 
 

@@ -3,7 +3,7 @@
 The child runs the ordinary `PluginAgent` and `HookCaller` (`server`), on a proxy of the daemon's
 `Agent` (`bridge`) and a copy of its members (`replica`). The daemon keeps the mailbox, calls hooks
 through `caller`, and supervises the `process` with `supervisor`. The children that are loaded
-together are forks of one `template`.
+together are forks of one `template`, which at a start is a fork of the daemon (`first_template`).
 
 Terms:
 

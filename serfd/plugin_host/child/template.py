@@ -4,11 +4,15 @@ The template is the child's program, paused after its imports. It has one thread
 reactor nor any plugin's code. So the modules that it imports must keep no pid, random value or
 descriptor. Its forks go on sharing their memory after it has ended.
 
+The template for the daemon's start is usually a fork of the daemon: see `first_template`. Any other
+is a fresh interpreter, because a running daemon has threads and secrets.
+
 It forks twice while the daemon is a subreaper. The daemon is then the parent of each fork, and
 learns its exit status as it does that of a fresh interpreter.
 """
 
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -16,6 +20,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from typing import ClassVar, Self
 
 from serfd.system.subprocesses.command_line import write_command_line
 from serfd.system.subprocesses.own_files import keep_from_forks
@@ -41,18 +46,27 @@ _GET_SUBREAPER = 37
 
 def start_fresh(role: str, name: str, files: Sequence[int]) -> subprocess.Popen[bytes]:
     """Start the child's program in a new interpreter and session, with `files`. Raises OSError."""
-    flags = ["-b"]  # see `bytes_warnings`
-    if sys.flags.isolated:
-        flags.append("-I")
-    if sys.flags.utf8_mode:
-        flags.append("-Xutf8")
     return subprocess.Popen(
-        [sys.executable, *flags, "-uc", _START, *_arguments(role, name, files)],
+        _command(role, name, files),
         env=inherited_environment() | {"SERFD_PATH": os.pathsep.join(sys.path)},
         stdin=subprocess.DEVNULL,
         pass_fds=files,
         start_new_session=True,
     )
+
+
+def template_command(link: int) -> list[str]:
+    """Return the command line of a template, whose socket to the daemon is `link`."""
+    return _command("template", _ROOM, [link])
+
+
+def _command(role: str, name: str, files: Sequence[int]) -> list[str]:
+    flags = ["-b"]  # see `bytes_warnings`
+    if sys.flags.isolated:
+        flags.append("-I")
+    if sys.flags.utf8_mode:
+        flags.append("-Xutf8")
+    return [sys.executable, *flags, "-uc", _START, *_arguments(role, name, files)]
 
 
 def _arguments(role: str, name: str, files: Sequence[int]) -> list[str]:
@@ -61,7 +75,7 @@ def _arguments(role: str, name: str, files: Sequence[int]) -> list[str]:
 
 @dataclass(eq=False, repr=False)
 class Fork:
-    """What `ChildProcess` uses of `Popen`, for a process that the daemon has adopted."""
+    """What `ChildProcess` uses of `Popen`, for a process that the daemon has forked or adopted."""
 
     pid: int
     returncode: int | None = None
@@ -92,24 +106,41 @@ class Fork:
 class Template:
     """The daemon's side. If the template fails in any way, `fork` returns None from then on."""
 
-    def __init__(self) -> None:
-        """Start the template. Raises OSError."""
-        self._link, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    first: ClassVar["Template | None"] = None
+    """The template that the daemon has forked, until the first loading takes it."""
+
+    def __init__(self, link: socket.socket, process: subprocess.Popen[bytes] | Fork) -> None:
+        """Take over a template's process, and the socket to it."""
+        self._link = link
+        self._process = process
         self._can_fork = False
-        keep_from_forks(self._link.fileno())
+        keep_from_forks(link.fileno())
+
+    @classmethod
+    def start(cls) -> Self:
+        """Start a template in a new interpreter. Raises OSError."""
+        link, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with theirs:
             try:
-                self._process = start_fresh("template", _ROOM, [theirs.fileno()])
+                return cls(link, start_fresh("template", _ROOM, [theirs.fileno()]))
             except OSError:
-                self._link.close()
+                link.close()
                 raise
 
-    def wait_until_ready(self) -> None:
-        """Block until the template has done its imports. Any thread may call this."""
+    @staticmethod
+    def take_first() -> "Template | None":
+        """Return `first`, which the caller must close, and forget it."""
+        template = Template.first
+        Template.first = None
+        return template
+
+    def wait_until_ready(self) -> bool:
+        """Block until the template is ready; return whether it works. Any thread may call this."""
         with suppress(OSError):
             self._link.settimeout(START_TIME)
             self._can_fork = bool(self._link.recv(1))
             self._link.settimeout(FORK_TIME)
+        return self._can_fork
 
     def fork(self, name: str, files: Sequence[int]) -> Fork | None:
         """Return a new process that has `files`; None if a fresh interpreter is needed.
@@ -133,8 +164,9 @@ class Template:
     def close(self) -> None:
         """End the template, but none of its forks."""
         self._can_fork = False
-        self._process.kill()
-        self._process.wait()
+        self._process.send_signal(signal.SIGKILL)
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(FORK_TIME)
         self._link.close()
 
 
@@ -142,7 +174,7 @@ class Template:
 def _adopting_orphans() -> Iterator[bool]:
     """Make this process a subreaper in the block; yield whether that has worked."""
     try:
-        import ctypes  # which a plugin's process is spared
+        import ctypes  # which a fresh interpreter is spared
     except ImportError:
         yield False
         return

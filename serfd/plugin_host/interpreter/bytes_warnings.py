@@ -24,7 +24,7 @@ def warn_of_bytes_in(package: str) -> None:
     modules = _FILE_MODULES if is_file else rf"{re.escape(package)}(\.|$)"
     warnings.filterwarnings("default", category=BytesWarning, module=modules)
     if not sys.flags.bytes_warning:
-        _turn_on()
+        turn_on_bytes_warnings()
 
 
 @cache
@@ -35,8 +35,8 @@ def hide_bytes_warnings() -> None:
     sys.warnoptions.extend([_SHOW, _HIDE])
 
 
-def _turn_on() -> None:
-    """Give the running interpreter the option, for a plugin that has no process of its own."""
+def turn_on_bytes_warnings() -> None:
+    """Give the running interpreter the option, if that is the daemon or a fork of it."""
     with suppress(ImportError):  # Python can be built without ctypes
         import ctypes
 

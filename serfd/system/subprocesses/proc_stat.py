@@ -5,6 +5,9 @@ STATE = 0
 PARENT = 1
 GROUP = 2
 START_TIME = 19
+STACK_START = 25
+CODE_DATA_AND_HEAP = (23, 24, 42, 43, 44)
+"""The start and end of the code, those of the data, and the start of the heap."""
 ARG_START = 45
 ARG_END = 46
 

@@ -104,11 +104,12 @@ def test_the_pid_of_a_plugin_moves_no_column_of_serfctl_plugins(daemon, tmp_path
 DIES_IN_A_FORK = """
 import os, signal, sys
 
-def die(*_):
-    os.kill(os.getpid(), signal.SIGKILL)
+def die_in_template(*args, call={victim}):
+    if "template" in sys.orig_argv:
+        os.kill(os.getpid(), signal.SIGKILL)
+    return call(*args)
 
-if "template" in sys.orig_argv:
-    {victim} = die
+{victim} = die_in_template
 """
 
 
