@@ -48,6 +48,7 @@ from failures import fail_after, fail_after_simulated
 from footprint import connections, ctl, start, stats
 from handlers import plugins, script, unruly
 from plugin_memory import plugin_memory
+from usual_daemon import usual_daemon
 
 MERGE_STEPS = 300
 """Milliseconds, each with one slice of work, in which a node has merged 10,000 members."""
@@ -248,7 +249,7 @@ BENCHMARKS = {
         idle, ctl, start, stats, connections, join, storm, intake, merge, kill, leave, exchange,
         simulator, fail_after, fail_after_simulated,
         events, event, query, query_command, members_rpc, subscribers, slow_handler,
-        script, default_path, plugins, plugin_memory, unruly,
+        script, default_path, plugins, plugin_memory, usual_daemon, unruly,
     )
 }  # fmt: skip
 

@@ -6,14 +6,15 @@ from pathlib import Path
 from cluster import Agent, row, until
 
 PLUGIN = '''
-"""Copies the status of its own process to a file when it gets its first event."""
+"""Copies the memory figures of its own process to a file when it gets its first event."""
+import os
 from pathlib import Path
 from serfd.hooks import hookimpl
 
 @hookimpl
 def member_join(members):
     part = Path(__file__).with_name("status.part")
-    part.write_text(Path("/proc/self/status").read_text())
+    part.write_text(f"Pid: {os.getpid()}\\n" + Path("/proc/self/smaps_rollup").read_text())
     part.rename(part.with_name("status"))
 '''
 
@@ -21,13 +22,13 @@ def member_join(members):
 def plugin_memory(quick: bool) -> None:
     """Memory of the process of a plugin that has `own_process` and imports no library."""
     runs = [_status_of_a_plugin() for _ in range(3 if quick else 10)]
-    for what, field in (("resident memory", "VmRSS"), ("unshared memory", "RssAnon")):
+    for what, field in (("resident memory", "Rss"), ("unshared memory", "Private_Dirty")):
         mebibytes = [int(status[field].removesuffix("kB")) / 1024 for status in runs]
         row(f"a plugin's own process, {what}", None, mebibytes, "MiB", "")
 
 
 def _status_of_a_plugin() -> dict[str, str]:
-    """Start an agent with one plugin, and return the fields of /proc/PID/status of that plugin."""
+    """Start an agent with one plugin, and return that plugin's pid and /proc/PID/smaps_rollup."""
     with tempfile.TemporaryDirectory() as folder:
         config, copy = Path(folder, "serfd.toml"), Path(folder, "status")
         config.write_text(f'plugin_dirs = ["{folder}"]\n[plugins.small]\nown_process = true\n')

@@ -38,6 +38,7 @@ from rivals import Rival, serfd
 from services import UNPROBED, daemon
 from stand_ins import Crowd
 from stored_events import backlog_cpu, stored_event_cpu
+from usual_daemon import usual_start
 
 from serfd.daemon.freed_memory import TRIM_DELAY
 
@@ -300,6 +301,10 @@ TRIALS = {
     "start-plugins": Trial(
         {"start with dns, http, template and health, CPU": "ms", "the same, memory": "MiB"},
         side_by_side(_start_with_plugins),
+    ),
+    "usual-daemon": Trial(
+        {"start with a key, a plugin and a script, CPU": "ms", "the same, memory (PSS)": "MiB"},
+        side_by_side(usual_start),
     ),
     "ctl": Trial({"`serfctl members`, CPU of the whole process": "ms"}, side_by_side(_command)),
     "rpc": Trial(
