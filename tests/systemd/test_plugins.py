@@ -181,8 +181,9 @@ def test_a_plugin_runs_in_its_own_process_which_ends_with_the_daemon(one: Machin
     one.run("systemctl start serfd; systemctl reload serfd; serfctl event hello")
     one.until("grep '^hello$' /var/lib/serfd/notebook/last")
     pid, second = re.findall(r"pid (\d+)", one.run("serfctl plugins"))
-    # The unit's sandbox lets serfd fork both from one template, so they have the same addresses.
-    heaps = [one.run(f"grep -m1 heap /proc/{each}/maps").split("-")[0] for each in (pid, second)]
-    assert heaps[0] == heaps[1]
+    # The unit's sandbox lets serfd fork both from itself, so all three have the same addresses.
+    daemon = one.run("systemctl show --value -p MainPID serfd").strip()
+    heaps = [one.run(f"grep -m1 heap /proc/{each}/maps") for each in (daemon, pid, second)]
+    assert len({heap.split("-")[0] for heap in heaps}) == 1
     one.run(f"kill -STOP {pid}; systemctl kill --kill-who=main --signal=KILL serfd")
     one.until(f"test ! -e /proc/{pid}")
