@@ -1,7 +1,8 @@
 """The running node, as plugins, clients and applications use it.
 
 `local_node` builds the node and its `Agent`, and `joining` finds its cluster. `view/` selects
-members and instances, and `outages/` decides which of them are down.
+members and instances, and `outages/` decides which of them are down. A `feature` attaches to the
+agent through `feature_hooks`.
 
 Words:
 

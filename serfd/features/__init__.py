@@ -1,12 +1,12 @@
 """The optional features, which build on the core.
 
-They attach to it through subclasses, so the core names none of them:
+The core names none of them. Each has a `feature.py`, which implements the agent's `FeatureHooks`,
+and its RPC commands in `rpc_commands.py`.
 
-    agent          `FullAgent` builds the packages below, and stops them
-    rpc_commands   `FullRpcFactory` serves their commands
-    cluster_agent  `FullClusterAgent` offers them to plugins and applications;
+    all_features   lists the features
+    cluster_agent  `ClusterAgent` offers them to plugins and applications;
                    `serfd.plugin_host.api.plugin_agent` adds what only plugins get
-    embedding      runs a `FullAgent` inside an application
+    embedding      runs an agent with all features inside an application
 
     services/      this node's instances of services, their health checks, maintenance and drains
     failover/      resources that one member holds at a time: elections, leases, moves

@@ -1,6 +1,7 @@
 """`FullClusterAgent`: the methods of the optional features that plugins and programs share."""
 
 from collections.abc import Callable
+from typing import cast
 
 from twisted.internet.defer import Deferred
 
@@ -9,21 +10,21 @@ from serfd.agent.cluster_view import ClusterAgent
 from serfd.features.services.drain.order_messages import MaintenanceOrder
 from serfd.features.services.withdrawals import Withdrawal
 from serfd.features.status.overview.cluster_status import ClusterStatus
-lazy from serfd.features.agent import FullAgent
 lazy from serfd.features.services.drain.drain_state import DrainState
+lazy from serfd.features.services.drain.feature import DrainFeature
+lazy from serfd.features.services.feature import ServicesFeature
 lazy from serfd.features.services.registry import Registry
+lazy from serfd.features.status.feature import StatusFeature
 
 
 @checks_arguments
 class FullClusterAgent(ClusterAgent):
-    """Adds this node's services, drains and the cluster's status. It wraps a `FullAgent`."""
-
-    _agent: "FullAgent"
+    """Adds this node's services, drains and the cluster's status."""
 
     @property
     def registry(self) -> "Registry":
         """The `Registry` of this node's service instances, checks and maintenance."""
-        return self._agent.registry
+        return self._services.registry
 
     def cluster_status(self) -> "Deferred[ClusterStatus]":
         """Ask all living members for their problems and maintenance: `serfctl status -all`.
@@ -31,7 +32,7 @@ class FullClusterAgent(ClusterAgent):
         Each call asks every member twice, so call it only while somebody is looking. Silent
         members delay the result by about a second.
         """
-        return self._agent.overview.read()
+        return self._status.overview.read()
 
     def drain(
         self,
@@ -68,7 +69,7 @@ class FullClusterAgent(ClusterAgent):
                 container of the same name does not inherit it. `instance` must be an id.
             by: who has asked, such as `ada on n1`; `serfctl status` shows it.
         """
-        return self._agent.drains.drain(
+        return self._draining.drains.drain(
             instance,
             reason=reason,
             keep=keep,
@@ -97,7 +98,7 @@ class FullClusterAgent(ClusterAgent):
         maintenance stays on. A name ends the withdrawals of all authors. A `Withdrawal` ends only
         itself, and `healthy_for` is then at least 0. The rest is as in `drain`.
         """
-        return self._agent.drains.undrain(
+        return self._draining.drains.undrain(
             instance, healthy_for=healthy_for, timeout=timeout, delay=delay, progress=progress
         )
 
@@ -143,4 +144,18 @@ class FullClusterAgent(ClusterAgent):
             timeout=timeout,
             delay=delay,
         )
-        return self._agent.change_maintenance(member, order, progress)
+        return self._draining.change_maintenance(member, order, progress)
+
+    # The features, by name: `Feature.of` would load their code into a plugin's own process.
+
+    @property
+    def _services(self) -> "ServicesFeature":
+        return cast("ServicesFeature", self._agent.feature("ServicesFeature"))
+
+    @property
+    def _draining(self) -> "DrainFeature":
+        return cast("DrainFeature", self._agent.feature("DrainFeature"))
+
+    @property
+    def _status(self) -> "StatusFeature":
+        return cast("StatusFeature", self._agent.feature("StatusFeature"))

@@ -8,7 +8,7 @@ from twisted.internet.protocol import Factory
 
 from serfd.agent.agent import Agent
 from serfd.rpc.clients import Clients
-from serfd.rpc.commands import COMMANDS
+from serfd.rpc.commands import COMMANDS, RpcCommand
 from serfd.rpc.connection import RpcConnection
 from serfd.rpc.connection_slots import LOCAL, source_of
 from serfd.system.logs.ring import LogRing
@@ -19,12 +19,11 @@ class RpcFactory(Factory):
     """Builds a connection for each client."""
 
     noisy = False
-    commands = COMMANDS
-    """The commands that are served. A subclass may have more."""
 
     def __init__(self, agent: Agent, logs: LogRing, *, auth: str, clock: IReactorTime) -> None:
         """`auth` is the key that clients must show, empty if none; `clock` is the reactor."""
         self.clients = Clients(agent, logs, auth=auth, clock=clock)
+        self.commands = commands_of(agent)
 
     def startFactory(self) -> None:
         """The port was opened: start to send events."""
@@ -48,3 +47,13 @@ class RpcFactory(Factory):
         if not self.clients.make_room(peer, source):
             return None
         return RpcConnection(self.clients, self.commands, peer, source)
+
+
+def commands_of(agent: Agent) -> dict[str, RpcCommand]:
+    """Return the commands of the core and of the agent's features, by their name in requests."""
+    commands = dict(COMMANDS)
+    for added in agent.features.hook.rpc_commands():
+        taken = sorted(commands.keys() & added.keys())
+        assert not taken, f"these RPC commands are defined twice: {taken}"
+        commands.update(added)
+    return commands

@@ -25,10 +25,9 @@ PORT = 7946
 class Network(Clock):
     """A reactor that all agents share, with the addresses of names and the agents that listen."""
 
-    agent_class = Agent
-
-    def __init__(self) -> None:
+    def __init__(self, features=()) -> None:
         super().__init__()
+        self.features = features
         self.drivers: dict[str, Driver] = {}
         self.names: dict[str, list[str]] = {}
         self.looked_up: Counter[str] = Counter()
@@ -53,7 +52,9 @@ class Network(Clock):
             remembered=snapshot and list(snapshot.lines),
         )  # fmt: skip
         driver = Driver(node, self, snapshot=snapshot)
-        agent = self.agent_class(config, node, driver, self, port=PORT, shut_down=lambda: None)
+        agent = Agent(
+            config, node, driver, self, port=PORT, shut_down=lambda: None, features=self.features
+        )
         driver.start(Udp(self, host), agent.publish, is_ipv6=False)  # type: ignore[arg-type]
         self.drivers[host] = driver
         return agent, ClusterJoin(agent, config, self, rng=Random(1))

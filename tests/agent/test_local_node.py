@@ -1,6 +1,5 @@
 """What a running node looks after by itself."""
 
-from serfd.agent.agent import Agent
 from serfd.agent.local_node import LocalNode
 from serfd.base.metrics import Metrics
 from serfd.config.settings import Config
@@ -14,7 +13,7 @@ __all__ = ["hand_turned"]
 def test_a_deleted_snapshot_comes_back_while_nothing_happens(hand_turned, tmp_path):
     path = tmp_path / "snapshot"
     config = Config(node_name="n1", bind="127.0.0.1:0", snapshot_path=str(path))
-    node = LocalNode(Agent, config, hand_turned, Metrics(), stop=print)
+    node = LocalNode(config, hand_turned, Metrics(), stop=print)
     node.start()
 
     def wait_for(condition):  # a thread writes the file
@@ -39,7 +38,7 @@ def test_a_snapshot_whose_sync_has_failed_is_replaced_by_a_copy(hand_turned, tmp
     path = tmp_path / "snapshot"
     path.write_text("clock: 7\n")
     config = Config(node_name="n1", bind="127.0.0.1:0", snapshot_path=str(path))
-    node = LocalNode(Agent, config, hand_turned, Metrics(), stop=print)
+    node = LocalNode(config, hand_turned, Metrics(), stop=print)
     node.start()
     inode = path.stat().st_ino
     node.agent.event_intake.snapshot_file.rewrite()
@@ -58,7 +57,7 @@ def test_a_snapshot_in_the_state_directory_that_cannot_be_opened_stops_no_start(
     config = Config(
         node_name="n1", bind="127.0.0.1:0", state_dir=str(tmp_path), snapshot_path=str(path)
     )
-    node = LocalNode(Agent, config, hand_turned, Metrics(), stop=print)
+    node = LocalNode(config, hand_turned, Metrics(), stop=print)
     node.start()
     assert [problem.subject for problem in node.agent.problems()] == [str(path)]
     node.stop()

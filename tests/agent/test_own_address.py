@@ -5,7 +5,6 @@ from random import Random
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
 from serfd.agent.own_address import CHECK_INTERVAL
@@ -25,7 +24,7 @@ def start(own_network, hand_turned):
 
     def start(*, as_serf=False, **settings):
         config = load([], flags={"node_name": f"n{len(nodes)}", **settings})
-        node = LocalNode(Agent, config, hand_turned, Metrics(), stop=pytest.fail, as_serf=as_serf)
+        node = LocalNode(config, hand_turned, Metrics(), stop=pytest.fail, as_serf=as_serf)
         nodes.append(node)
         node.start()
         return node

@@ -5,7 +5,6 @@ from random import Random
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
 from serfd.base.errors import ConfigError
@@ -19,7 +18,7 @@ __all__ = ["reactor", "run_until"]
 @pytest.fixture
 def nodes(reactor):
     configs = [Config(node_name=name, bind="127.0.0.1:0") for name in "abc"]
-    nodes = [LocalNode(Agent, config, reactor, Metrics(), stop=pytest.fail) for config in configs]
+    nodes = [LocalNode(config, reactor, Metrics(), stop=pytest.fail) for config in configs]
     for node in nodes:
         node.start()
     yield nodes
@@ -89,7 +88,7 @@ def test_a_slow_command_is_not_taken_for_an_address_when_its_seed_answers(
     delay = Config().gossip.probe_timeout + 0.1
     command = f"exec=TOKEN=s3cr3t sleep {delay}; echo {nodes[1].bound}"
     config = Config(node_name="new", bind="127.0.0.1:0", start_join=[command])
-    node = LocalNode(Agent, config, reactor, Metrics(), stop=pytest.fail)
+    node = LocalNode(config, reactor, Metrics(), stop=pytest.fail)
     nodes.append(node)
     node.start()
     joining = ClusterJoin(node.agent, config, reactor, rng=Random(1))

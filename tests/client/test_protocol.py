@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from serfd.client.errors import CannotConnect, ConnectionClosed, RpcError, WrongToken
 from serfd.client.protocol import LIST_ENTRIES_MAX, REPLIES_WITH_BODY, Message, Protocol
-from serfd.features.rpc_commands import COMMANDS
 from serfd.rpc.commands import Body
 from serfd.rpc.request_buffer import ITEMS_MAX
 from tests.fake_agent import HELLO, frames, reply
+from tests.rpc.all_commands import COMMANDS
 
 
 def test_the_commands_whose_reply_has_a_body_are_those_whose_function_returns_one() -> None:

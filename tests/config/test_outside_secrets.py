@@ -29,6 +29,7 @@ from serfd.daemon.advice.missing_programs import missing_programs
 from serfd.daemon.effective_config import render
 from serfd.daemon.lone_variables import lone_variables
 from serfd.features.services.check_output import output_of
+from serfd.features.services.feature import ServicesFeature
 from serfd.plugin_host.loading.options import PluginOptions
 from serfd.system.logs.formats import line_of
 from serfd.testing.cluster import SerfCluster
@@ -184,8 +185,8 @@ def all_that_is_shown(file, keys, idle_daemon, caplog):
             cluster.run(15)
         agent = daemon.agent
         shown += map(repr, (agent.problems(), agent.stats(), agent.plugins(), cluster.member("n1")))
-        shown += map(repr, agent.registry.checks())
-        shown.append(output_of(agent.registry, "told", agent.tags))
+        shown += map(repr, ServicesFeature.of(agent).registry.checks())
+        shown.append(output_of(ServicesFeature.of(agent).registry, "told", agent.tags))
         for deliveries in agent.plugin_host.deliveries_commands(""):
             shown += map(repr, deliveries.rows(is_brief=False))
             shown += map(repr, deliveries.unfinished(with_output=True))

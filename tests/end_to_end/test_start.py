@@ -216,11 +216,11 @@ def test_a_daemon_imports_what_runs_plugins_only_with_its_first_plugin(agents, t
         return {it for it in names if it.startswith(for_plugins)}
 
     for_plugins = (
-        "pluggy",
         "serfd.plugin_host.",
         "serfd.hooks",
         "serfd.system.http",
-        "serfd.features.failover",
+        "serfd.features.failover.operations",
+        "serfd.features.failover.protocol",
     )
     (folder := tmp_path / "plugins.d").mkdir()
     env = {"PYTHONPROFILEIMPORTTIME": "1"}
@@ -232,7 +232,7 @@ def test_a_daemon_imports_what_runs_plugins_only_with_its_first_plugin(agents, t
         assert imported() == {loading, f"{loading}.drop_ins", f"{loading}.installed_packages"}
         (folder / "box.py").write_text(PROVIDER)
         client.call("reload")
-        assert "pluggy" in imported()
+        assert "serfd.plugin_host.host" in imported()
         assert [each["State"] for each in client.plugins()] == ["running"]
         options = {
             "serfd.plugin_host.durable",

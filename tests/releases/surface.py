@@ -22,12 +22,12 @@ from serfd.config import serf_json
 from serfd.config.settings import Config
 from serfd.ctl import command_table
 from serfd.daemon.main import OPTIONS
-from serfd.features import rpc_commands
 from serfd.features.failover.operations.resources import Resources
 from serfd.features.services.registry import Registry
 from serfd.hooks import METRICS, NodeProblem, hookimpl
 from serfd.plugin_host.api.specs import HOOKS
 from serfd.testing import SerfCluster
+from tests.rpc import all_commands
 
 ROOT = Path(serfd.__file__).parents[1]
 MODULES = ["hooks", "testing", "aio", "tx", "client", "client.aio", "client.tx"]
@@ -192,7 +192,7 @@ def commands():
     yield "command serfd", *flags(OPTIONS)
     for name, command in command_table.COMMANDS.items():
         yield f"command serfctl {name}", *flags(command.options)
-    yield "RPC", *rpc_commands.COMMANDS
+    yield "RPC", *all_commands.COMMANDS
 
 
 def flags(options):

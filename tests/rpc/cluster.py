@@ -5,7 +5,9 @@ from random import Random
 from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.events import Member, Query, Status, UserEvent
+from serfd.features.services.feature import ServicesFeature
 from serfd.features.status.doctor.doctor import Doctor
+from serfd.features.status.feature import StatusFeature
 from serfd.protocol.serf.query_values import QueryParams
 from serfd.protocol.wire.serf_messages import encode_tags
 from serfd.protocol.wire.swim_messages import Alive, Dead, encode
@@ -16,7 +18,9 @@ def agent_of(cluster: SerfCluster) -> Agent:
     """Return the agent of n1, with the doctor that a real daemon gives it."""
     agent, config = cluster._hosts["n1"].daemon.agent, cluster.simulation.config
     join = ClusterJoin(agent, config, agent.reactor, rng=Random(1))
-    agent.examine = Doctor(agent, agent.registry, config.gossip, join, Random(1)).examine
+    StatusFeature.of(agent).examine = Doctor(
+        agent, ServicesFeature.of(agent).registry, config.gossip, join, Random(1)
+    ).examine
     return agent
 
 

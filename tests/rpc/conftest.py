@@ -8,8 +8,8 @@ import pytest
 from twisted.internet.task import Clock
 
 from serfd.events import QueryAnswer
-from serfd.features.rpc_commands import FullRpcFactory
 from serfd.protocol.serf.query_values import QueryParams
+from serfd.rpc.server import RpcFactory
 from serfd.system.logs.ring import LogRing
 from tests.rpc.client import Client
 from tests.rpc.cluster import address_of, agent_of
@@ -65,7 +65,7 @@ def serve(agent, logs, clock):
     running = []
 
     def serve(*, auth="", agent=agent, logs=logs, clock=clock):
-        factory = FullRpcFactory(agent, logs, auth=auth, clock=clock)
+        factory = RpcFactory(agent, logs, auth=auth, clock=clock)
         factory.startFactory()
         running.append(factory)
         return factory

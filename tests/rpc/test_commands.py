@@ -6,12 +6,12 @@ import pytest
 from serfd.agent.agent import PluginStats
 from serfd.base.errors import CommandError
 from serfd.events import MemberEvent, MemberEventKind, Status, UserEvent
-from serfd.features.rpc_commands import COMMANDS
 from serfd.protocol.serf.query_values import QueryParams
 from serfd.rpc import commands
 from serfd.rpc.commands import MEMBERS_PER_ITERATION
 from serfd.rpc.messages import boolean, string
 from serfd.rpc.records import EVENT_FILTERS_MAX, QUERY_END_DELAY, EventFilter
+from tests.rpc.all_commands import COMMANDS
 from tests.rpc.client import Client
 from tests.rpc.cluster import address_of, agent_of, announce, member, query, stopped_node
 
@@ -293,13 +293,14 @@ def test_a_monitor_with_an_unknown_level_is_refused(level, shown, connect):
     assert reply == [{"Error": f"Unknown log level: {shown}", "Seq": 1}]
 
 
-def test_a_new_command_is_a_function_and_a_row(monkeypatch, connect):
+def test_a_new_command_is_a_function_and_a_row(connect):
     def say(session, name, payload, coalesce):
         return {"Said": f"{session.peer} {name} {payload} {coalesce}"}
 
     fields = (("Name", string), ("Payload", string), ("Coalesce", boolean))
-    monkeypatch.setitem(COMMANDS, "say", commands.RpcCommand(say, fields))
-    reply = connect().ask("say", ["a", "b", True])
+    client = connect()
+    client.protocol._commands["say"] = commands.RpcCommand(say, fields)
+    reply = client.ask("say", ["a", "b", True])
     assert reply == [OK, {"Said": "127.0.0.1:47080 a b True"}]
 
 

@@ -11,7 +11,6 @@ from twisted.internet.testing import StringTransport
 from zope.interface import implementer
 
 from serfd.events import Status
-from serfd.features.rpc_commands import COMMANDS
 from serfd.rpc.auth_throttle import DELAY_FIRST, DELAY_MAX, FREE
 from serfd.rpc.clients import LOG_BURST
 from serfd.rpc.connection import (
@@ -23,6 +22,7 @@ from serfd.rpc.connection import (
 from serfd.rpc.records import (
     QUERIES_MAX,
 )
+from tests.rpc.all_commands import COMMANDS
 from tests.rpc.client import OK, Client
 from tests.rpc.cluster import user
 

@@ -10,7 +10,6 @@ from twisted.internet.task import Clock
 from zope.interface import implementer
 
 from serfd.events import MemberEvent, MemberEventKind, QueryAnswer
-from serfd.features.rpc_commands import FullRpcFactory
 from serfd.rpc import messages
 from serfd.rpc.records import (
     PENDING_MAX,
@@ -21,6 +20,7 @@ from serfd.rpc.records import (
     QUEUED_RECORDS_MAX,
     STREAMS_MAX,
 )
+from serfd.rpc.server import RpcFactory
 from serfd.system.logs.ring import LogRing
 from tests.agent.network import Network
 from tests.rpc.client import OK, Client
@@ -427,7 +427,7 @@ def test_log_lines_of_other_threads_are_sent_in_the_reactors_thread(agent):
 
     clock = ClockForThreads()
     logs = LogRing()
-    factory = FullRpcFactory(agent, logs, auth="", clock=clock)
+    factory = RpcFactory(agent, logs, auth="", clock=clock)
     client = Client(factory).shake_hands()
     monitor_of(client, "info")
     record = logging_record("from a plugin")

@@ -9,11 +9,12 @@ from twisted.internet.defer import Deferred
 
 from serfd.client.protocol import AUTHENTICATION_REQUIRED, INVALID_TOKEN, REPLIES_WITH_BODY
 from serfd.config.settings import Config
-from serfd.features.rpc_commands import COMMANDS
+from serfd.features.services.feature import ServicesFeature
 from serfd.hooks import NodeProblem, hookimpl
 from serfd.rpc import connection
 from serfd.rpc.accounts import Account, Accounts, read_account
-from serfd.rpc.rights import KEY_COMMANDS, KEYS_REFUSED, Caller, Right, Rules, needed_for
+from serfd.rpc.rights import KEY_COMMANDS, KEYS_REFUSED, Caller, Right, Rules
+from tests.rpc.all_commands import COMMANDS
 from tests.rpc.client import OK, Client
 from tests.threads import threads_on
 
@@ -57,7 +58,7 @@ def error_of(client, command, body=None):
 def test_another_user_is_refused_every_command_and_told_what_to_do(host, command):
     client = host().client(STRANGER)
     header, *body = client.ask(command, None if COMMANDS[command].fields is None else {})
-    right = needed_for(command).setting
+    right = COMMANDS[command].right.setting
     assert header["Error"].startswith("Permission denied: the user www-data lacks")
     assert f'Use sudo; or have root add rpc_users."www-data" = "{right}"' in header["Error"]
     assert body == ([{}] if command in REPLIES_WITH_BODY else [])
@@ -70,7 +71,7 @@ def test_an_application_registers_and_reports_but_controls_nothing(host, agent):
     assert client.ask("report", {"ID": "x", "Status": "passing"}) == [OK]
     for command, body in ("maintenance", {"Enable": True}), ("list-keys", None), ("leave", None):
         assert error_of(client, command, body).startswith("Permission denied")
-    assert not agent.registry.withdrawals()
+    assert not ServicesFeature.of(agent).registry.withdrawals()
     assert client.ask("deregister", {"ID": "x"}) == [OK]
 
 
@@ -155,12 +156,16 @@ def test_the_author_of_a_drain_is_the_kernels_user_unless_that_is_root_or_rpc_is
     body = {"Node": "n1", "Enable": True, "Force": True, "Timeout": 10**10, "By": claimed}
     host(CLOSED._replace(anonymous=anonymous)).client(uid).ask(command, body)
     cluster.run(1)
-    assert [each.by for each in agent.registry.withdrawals()] == [f"{author} on n1"]
+    assert [each.by for each in ServicesFeature.of(agent).registry.withdrawals()] == [
+        f"{author} on n1"
+    ]
 
 
 def test_the_drain_of_a_shutdown_names_no_user(host, agent):
     host().client(ROOT).ask("maintenance-until-restart", {})
-    assert [(it.author, it.by) for it in agent.registry.withdrawals()] == [("shutdown", "")]
+    assert [(it.author, it.by) for it in ServicesFeature.of(agent).registry.withdrawals()] == [
+        ("shutdown", "")
+    ]
 
 
 @pytest.mark.parametrize(
@@ -261,8 +266,8 @@ def test_serfs_name_keeps_serfs_commands_but_those_on_keys(host, join_n2):
     assert error_of(client, "monitor", {"LogLevel": "ERR"}) == ""
     assert error_of(client, "list-keys").startswith("Permission denied")
     assert error_of(client, "reload").startswith("Permission denied")
-    assert {needed_for(name) for name in ("leave", "force-leave")} == {Right.SERF}
-    assert needed_for("join") is Right.WRITE
+    assert {COMMANDS[name].right for name in ("leave", "force-leave")} == {Right.SERF}
+    assert COMMANDS["join"].right is Right.WRITE
 
 
 @pytest.mark.parametrize("command", sorted(KEY_COMMANDS))

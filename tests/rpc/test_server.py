@@ -6,7 +6,6 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
 from serfd.agent.surveys import ANSWER_TIME
-from serfd.features.rpc_commands import COMMANDS, FullRpcFactory
 from serfd.rpc.auth_throttle import DELAY_MAX
 from serfd.rpc.connection import (
     CLOSE_TIME_MAX,
@@ -14,8 +13,10 @@ from serfd.rpc.connection import (
 from serfd.rpc.records import (
     QUERY_END_DELAY,
 )
+from serfd.rpc.server import RpcFactory
 from serfd.system.logs.ring import LogRing
 from serfd.testing import SerfCluster
+from tests.rpc.all_commands import COMMANDS
 from tests.rpc.client import Client
 from tests.rpc.cluster import agent_of, query, user
 
@@ -43,7 +44,7 @@ def test_all_gone_fires_immediately_without_clients(serve):
 
 
 def test_closing_the_port_disconnects_all_clients(agent, logs, clock):
-    factory = FullRpcFactory(agent, logs, auth="", clock=clock)
+    factory = RpcFactory(agent, logs, auth="", clock=clock)
     factory.startFactory()
     client = Client(factory).shake_hands()
     client.ask("stream", {})
@@ -81,7 +82,7 @@ def test_whatever_a_client_sends_it_is_answered_or_disconnected(requests, auth, 
 
 def converse(cluster, requests, auth, cut):
     clock, ring, agent = Clock(), LogRing(), agent_of(cluster)
-    factory = FullRpcFactory(agent, ring, auth=auth, clock=clock)
+    factory = RpcFactory(agent, ring, auth=auth, clock=clock)
     factory.startFactory()
     client = Client(factory, cluster).shake_hands()
     data = b""

@@ -12,6 +12,9 @@ from msgspec.structs import replace
 
 from serfd.base.errors import CommandError
 from serfd.ctl.job_secret import sealed
+from serfd.features.services.drain.feature import DrainFeature
+from serfd.features.services.feature import ServicesFeature
+from serfd.features.status.feature import StatusFeature
 from serfd.hooks import ProvidedInstance
 from tests.sweep.audits import Span
 
@@ -254,7 +257,7 @@ class Deploys:
             fleet.record.note(key, f"cannot {method}:", failure.getErrorMessage())
 
         try:
-            wait = getattr(fleet.machines[key].daemon.agent.drains, method)
+            wait = getattr(DrainFeature.of(fleet.machines[key].daemon.agent).drains, method)
             waiting = wait(SERVICE, timeout=DRAIN_TIMEOUT, progress=None, **options)
         except (LookupError, CommandError) as error:
             fleet.record.note(key, f"cannot {method}:", str(error))
@@ -266,7 +269,7 @@ class Deploys:
             if (machine := self._fleet.machines[key]).takes_orders:
                 instance = ProvidedInstance({"name": SERVICE, "port": 81}, keeps_maintenance=True)
                 # Instances stay only while the plugin that provides them is configured.
-                machine.daemon.agent.registry.provide(
+                ServicesFeature.of(machine.daemon.agent).registry.provide(
                     "runner", {container.id: instance} if container else {}
                 )
         self._sample()
@@ -291,9 +294,15 @@ class Deploys:
 
 def known_deploys(agent):
     """Return the records that a daemon would show to others, the newest first."""
-    return [it for each in agent.overview._past_deploys._reported.values() for it in each.deploys]
+    return [
+        it
+        for each in StatusFeature.of(agent).overview._past_deploys._reported.values()
+        for it in each.deploys
+    ]
 
 
 def _is_catching_up(agent):
-    runs = {it.run for it in agent.registry.withdrawals() if it.author == "deploy"}
+    runs = {
+        it.run for it in ServicesFeature.of(agent).registry.withdrawals() if it.author == "deploy"
+    }
     return any(it.id in runs and agent.name in it.catch_ups for it in known_deploys(agent))

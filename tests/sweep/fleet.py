@@ -12,6 +12,7 @@ from serfd.agent.joining import ClusterJoin
 from serfd.base.errors import CommandError
 from serfd.config.load import load
 from serfd.events import MemberEvent, Status
+from serfd.features.failover.feature import FailoverFeature
 from serfd.sim.cluster import Cluster
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
@@ -355,7 +356,9 @@ class Fleet(Cluster):
         if self.machines[key].takes_orders:
             self.record.note(key, "moves the thing to", to)
             self.moves.append(move := Span(to, "move", self.now, self.now))
-            self.machines[key].daemon.agent.resources.move("db", to).addCallbacks(succeeded, failed)
+            FailoverFeature.of(self.machines[key].daemon.agent).resources.move(
+                "db", to
+            ).addCallbacks(succeeded, failed)
 
     def send_event(self, key):
         if self.machines[key].takes_orders:

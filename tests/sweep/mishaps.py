@@ -7,6 +7,9 @@ from math import inf
 from twisted.internet.defer import CancelledError
 
 from serfd.base.errors import CommandError
+from serfd.features.failover.feature import FailoverFeature
+from serfd.features.services.drain.feature import DrainFeature
+from serfd.features.services.feature import ServicesFeature
 from serfd.sim.faults import Kind
 from serfd.sim.truth import Spell
 from tests.sweep.audits import Span
@@ -136,7 +139,7 @@ class Mishaps:
             if about == DRAINED:
                 beginning = _drain(agent, force=True, timeout=30.0)
             else:
-                beginning = agent.registry.set_maintenance("", enable=True)
+                beginning = ServicesFeature.of(agent).registry.set_maintenance("", enable=True)
             beginning.addErrback(self._failed, key)
             self._plan_end(machine, mishap, seconds)
 
@@ -154,7 +157,7 @@ class Mishaps:
         if machine.takes_orders and not self.current(MAINTENANCE, key):
             fleet.record.note(key, "is to be drained")
             agent = machine.daemon.agent
-            unfollow = agent.resources.follow(-len(self.rushes), ordered)
+            unfollow = FailoverFeature.of(agent).resources.follow(-len(self.rushes), ordered)
             draining = _drain(agent, force=False, timeout=until - fleet.now)
             draining.addErrback(self._failed, key).addCallback(lambda _: unfollow())
 
@@ -183,7 +186,10 @@ class Mishaps:
     def _end_when_forgotten(self, machine, mishap):
         if mishap.until < inf:
             return
-        if machine.takes_orders and not machine.daemon.agent.registry.maintenance():
+        if (
+            machine.takes_orders
+            and not ServicesFeature.of(machine.daemon.agent).registry.maintenance()
+        ):
             self._end(mishap)
             # The daemon that has forgotten it may have acted since its start, before this look.
             if (started_at := self._fleet.processes[machine.name].started_at) > mishap.since:
@@ -200,7 +206,7 @@ class Mishaps:
             elif not self.current(MAINTENANCE, machine.name):
                 self._end_maintenance(machine)
 
-        ending = machine.daemon.agent.registry.set_maintenance("", enable=False)
+        ending = ServicesFeature.of(machine.daemon.agent).registry.set_maintenance("", enable=False)
         ending.addErrback(lambda _: self._fleet.after(1.0, repeat))
 
     def _begin(self, kind, key, seconds, about=None):
@@ -221,7 +227,7 @@ class Mishaps:
 
 
 def _drain(agent, *, force, timeout):
-    return agent.drains.drain(
+    return DrainFeature.of(agent).drains.drain(
         "", reason="", keep=0, force=force, until_restart=False, timeout=timeout, delay=0.0,
         progress=None,
     )  # fmt: skip

@@ -3,6 +3,7 @@
 The lease decides who holds; membership only says who votes and who goes first. "leases.md" in this
 package means docs/spec/leases.md. Each row imports only from the rows below it:
 
+    feature, rpc_commands         attach `operations/` to the agent
     in_step, one_caller           helpers for plugins, such as `keep_in_step`
     resources/                    when a configured resource should run
     holding/                      starting and stopping it

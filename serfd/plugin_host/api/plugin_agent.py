@@ -6,6 +6,7 @@ out `add_reader`, connect the host with `serfd.features`.
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from typing import cast
 
 from twisted.internet.defer import Deferred, succeed
 
@@ -20,7 +21,7 @@ from serfd.features.status.problem_feed.member_problems import MemberProblems
 from serfd.plugin_host.api.core_agent import CorePluginAgent
 from serfd.plugin_host.interpreter.unawaited import reports_unawaited_failures
 from serfd.protocol.wire.ballots import Ballot, Vote
-lazy from serfd.features.agent import FullAgent
+lazy from serfd.features.failover.feature import FailoverFeature
 lazy from serfd.features.failover.operations.resources import Resources
 lazy from serfd.features.services.drain.drain_state import MaintenanceChange
 lazy from serfd.plugin_host.api.plugin_reader import PluginReader
@@ -38,8 +39,6 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
     Text is accepted for a payload, a status, a number or a duration (`"5s"`), one string for a
     list, pairs for a dict, and None for empty defaults.
     """
-
-    _agent: "FullAgent"
 
     _count_failure: Callable[[str], None] | None = None
     """Counts an error of the plugin; the host sets it before the plugin starts."""
@@ -59,45 +58,45 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
 
         Meanwhile, the members gossip whether they have problems; without any they send nothing.
         """
-        return self._while_running(lambda: self._agent.problem_feed.follow(self.plugin, listener))
+        return self._while_running(lambda: self._status.problem_feed.follow(self.plugin, listener))
 
     def problem_followers(self) -> Sequence[str]:
         """Return the living members on which this plugin has called `follow_problems`."""
-        return self._agent.problem_feed.followers(self.plugin)
+        return self._status.problem_feed.followers(self.plugin)
 
     def has_member_problems(self) -> bool:
         """Return whether `member_problems` may find anything. This sends no packet."""
-        return self._agent.problem_feed.has_problems()
+        return self._status.problem_feed.has_problems()
 
     def member_problems(self) -> "Deferred[MemberProblems]":
         """Return the problems of all living members, for a plugin that follows them.
 
         Only the members whose problems have changed since the last call are asked.
         """
-        return self._agent.problem_feed.read()
+        return self._status.problem_feed.read()
 
     def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
         """List this node's deploy step in `cluster_status`; return a function that removes it.
 
         Meanwhile, a `Withdrawal` with this `run` is not listed there as maintenance.
         """
-        return self._while_running(lambda: self._agent.overview.report_deploy(run, job, step))
+        return self._while_running(lambda: self._status.overview.report_deploy(run, job, step))
 
     def report_deploys(self, deploys: ServiceDeploys) -> Callable[[], None]:
         """Publish a service's last deploys and local version; return a function that ends this."""
-        return self._while_running(lambda: self._agent.overview.report_deploys(deploys))
+        return self._while_running(lambda: self._status.overview.report_deploys(deploys))
 
     def cluster_deploys(self) -> "Deferred[ClusterDeploys]":
         """Ask all living members for their versions and the last deploys: `serfctl deploys`.
 
         Each call costs every member a packet, so call it only while somebody is looking.
         """
-        return self._agent.overview.read_deploys()
+        return self._status.overview.read_deploys()
 
     @property
     def resources(self) -> "Resources":
         """Lists and moves the resources that members hold, as `serfctl owner` does."""
-        return self._agent.resources
+        return self._failover.resources
 
     def add_reader(
         self,
@@ -114,7 +113,7 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
         """
 
         def begin() -> Callable[[], None]:
-            return PluginReader(self, self._agent.readers, apply, service).stop
+            return PluginReader(self, self._draining.readers, apply, service).stop
 
         def end() -> None:
             if pending_stops:
@@ -123,7 +122,7 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
                 # A plugin that is stopping must not retire as a reader, because drains have to wait
                 # for its next instance.
                 if self._subscriptions.caller is not None:
-                    self._agent.readers.retire(self.plugin)
+                    self._draining.readers.retire(self.plugin)
 
         # The host announces the service to the cluster before the plugin starts.
         self.reads.append(service)
@@ -145,11 +144,15 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
 
     def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
         """Send a ballot, a request for votes on a lease, to the members named in `voters`."""
-        self._agent.ask_votes(voters, ballot)
+        self._failover.ask_votes(voters, ballot)
 
     def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
         """Call `listener` with each vote on the lease ballots of `session`, even during `stop`.
 
         Return a function that ends the calls.
         """
-        return self._agent.follow_votes(session, listener)
+        return self._failover.follow_votes(session, listener)
+
+    @property
+    def _failover(self) -> "FailoverFeature":
+        return cast("FailoverFeature", self._agent.feature("FailoverFeature"))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from serfd.features.failover.feature import FailoverFeature
 from serfd.hooks import Owners, Rendezvous, hookimpl
 from serfd.testing.virtual_child import VirtualChild
 from tests.plugins.owner.resources import MAJORITY, NODES, Programs, table
@@ -17,7 +18,7 @@ def test_a_reload_keeps_a_resource_on_a_drained_holder_that_nobody_can_replace(s
     programs.load("owner", things, on="n1", own_process=True)
     cluster.run(20)
     assert programs.story() == "+db@n1"
-    cluster._hosts["n1"].daemon.agent.resources.set_drained(is_drained=True)
+    FailoverFeature.of(cluster._hosts["n1"].daemon.agent).resources.set_drained(is_drained=True)
     cluster.run(1)
     cluster.reload("owner", things=things, hook_timeout="20s", own_process=True)
     cluster.run(30)

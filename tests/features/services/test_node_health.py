@@ -4,6 +4,7 @@ import pytest
 from twisted.internet.defer import fail
 
 from serfd.base.errors import CommandError
+from serfd.features.services.feature import ServicesFeature
 from serfd.system.storage.tags_file import load_tags
 
 
@@ -13,7 +14,7 @@ def cluster(serf_cluster):
 
 
 def announce(agent):
-    agent.registry._health._write({"health": "critical"}, {})
+    ServicesFeature.of(agent).registry._health._write({"health": "critical"}, {})
 
 
 def test_a_stop_during_the_announcement_is_no_error(cluster, caplog):
@@ -34,7 +35,9 @@ def test_any_other_failure_is_an_error(cluster, caplog, monkeypatch):
 
 def test_a_maintenance_that_replaces_a_checks_result_by_hand_is_stored(serf_cluster, tmp_path):
     cluster = serf_cluster(1, tags_file=str(tmp_path / "tags"))
-    _ = cluster._agent_of("n1").registry.register_check("", {"id": "disk", "ttl": "1h"})
+    _ = ServicesFeature.of(cluster._agent_of("n1")).registry.register_check(
+        "", {"id": "disk", "ttl": "1h"}
+    )
     cluster.run(1)
     assert cluster.member("n1").tags == {"health": "critical"}
     cluster.update_tags("n1", health="maint")

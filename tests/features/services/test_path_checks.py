@@ -9,6 +9,7 @@ from serfd.base.errors import ConfigError
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.features.services.checks import check
 from serfd.features.services.definitions import CHECK_SIZE_MAX
+from serfd.features.services.feature import ServicesFeature
 from serfd.features.services.provisions import ProvidedInstance
 from serfd.features.services.registry import Registry
 from tests.plugins.agents import agent_in
@@ -159,7 +160,9 @@ def test_a_stored_path_follows_the_address_after_a_restart(cluster, asked, tmp_p
     provide_lasting(cluster, WEB)
     registry(cluster).stop()
     cluster.run(1)
-    cluster.agent._agent.registry = Registry(cluster.agent._agent, lambda *_, **__: None)
+    ServicesFeature.of(cluster.agent._agent).registry = Registry(
+        cluster.agent._agent, lambda *_, **__: None
+    )
     registry(cluster).start({}, str(tmp_path))
     move(cluster, "192.0.2.7")
     assert asked() == ["192.0.2.7:8080/health?deep"]

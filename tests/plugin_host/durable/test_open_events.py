@@ -4,7 +4,7 @@ import pytest
 
 from serfd.agent.last_run import Boot
 from serfd.client.envelopes import envelope
-from serfd.features.rpc_commands import change_delivery
+from serfd.features.status.rpc_commands import change_delivery
 from serfd.testing.virtual_machine import VirtualMachine
 from tests.plugin_host.dead_letters.operating import notes
 from tests.plugin_host.slow_scripts import send, start

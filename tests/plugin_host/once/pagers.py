@@ -5,11 +5,13 @@ from contextlib import ExitStack
 import pytest
 from twisted.internet.task import deferLater
 
-from serfd.features import rpc_commands
+from serfd.features.services.feature import ServicesFeature
+from serfd.features.status import rpc_commands
 from serfd.hooks import hookimpl
 from serfd.testing.virtual_machine import VirtualMachine
 from tests.plugin_host.dead_letters.operating import session_on
 from tests.plugins.script.script_host import result
+from tests.rpc.all_commands import problems_reply
 
 WAIT = 25
 """Seconds in which a change is paged."""
@@ -85,7 +87,7 @@ class Site:
                 node.end()
 
     def shut_down(self, name, *, until_restart=True):
-        registry = self.cluster._agent_of(name).registry
+        registry = ServicesFeature.of(self.cluster._agent_of(name)).registry
         registry.set_maintenance("", enable=True, until_restart=until_restart)
         self.cluster.run(2)
         self.cluster.fail(name)
@@ -108,7 +110,7 @@ class Site:
         """Return what `serfctl status` says about the table, on all members."""
         found = []
         for name in self.cluster.names:
-            reply = rpc_commands.problems(self._session(name))
+            reply = problems_reply(self._session(name))
             found += [reminder["text"] for reminder in reply.get("Reminders", ())]
             found += [problem.cause for problem in self.cluster.problems(on=name)]
         return [text for text in found if "pager" in text]

@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.features.rpc_commands import change_delivery
+from serfd.features.status.rpc_commands import change_delivery
 from serfd.plugin_host.delivery.row import id_of
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce

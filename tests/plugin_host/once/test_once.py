@@ -4,6 +4,7 @@ import pytest
 
 from serfd.base.errors import ConfigError
 from serfd.ctl.agent_output import plugins_text
+from serfd.features.status.feature import StatusFeature
 from serfd.hooks import RetryLater, Struct, hookimpl
 from serfd.testing import SerfCluster, plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
@@ -73,7 +74,7 @@ def test_a_long_call_elsewhere_is_named_but_not_announced(cluster, desk):
     for name in "n2", "n3":
         (problem,) = cluster.problems(on=name)
         assert (problem.kind, "the member 'n1'" in problem.cause) == ("once-wait", True)
-    beacon = cluster._hosts["n2"].daemon.agent.problem_feed._beacon
+    beacon = StatusFeature.of(cluster._hosts["n2"].daemon.agent).problem_feed._beacon
     for _ in range(20):
         assert not beacon.read_now()
         cluster.run(5)

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.agent.outages.rules import MEETING_TIME
-from serfd.features import rpc_commands
+from serfd.features.status import rpc_commands
 from serfd.hooks import RetryLater, hookimpl
 from serfd.testing import SerfCluster
 from tests.plugin_host.dead_letters.operating import session_on

@@ -5,13 +5,14 @@ from typing import NamedTuple
 from unittest import mock
 
 from serfd.config.load import load
-from serfd.features import rpc_commands
+from serfd.features.status import rpc_commands
 from serfd.system.subprocesses import pid_file
 from tests.plugin_host.dead_letters.operating import session_on
 from tests.plugin_host.stories.fleet import Fleet
 from tests.plugin_host.stories.hooks import PLUGIN
 from tests.plugin_host.stories.programs import FIRST_PID, Plan, ScriptMachine
 from tests.plugin_host.stories.record import Life
+from tests.rpc.all_commands import problems_reply
 
 SCRIPTS = ("fetch", "install")
 WAIT_TIMEOUT = 120
@@ -68,7 +69,7 @@ class ScriptFleet(Fleet):
         agent = self.agent(member)
         session = session_on(agent)
         rows = rpc_commands.deliveries(session, "")["Deliveries"]
-        reminders = rpc_commands.problems(session).get("Reminders", ())
+        reminders = problems_reply(session).get("Reminders", ())
         notes = "\n".join(reminder["text"] for reminder in reminders)
         has_section = member not in self.removed and bool(agent.plugins())
         return Look(self.sim.now, self._lives[member], rows, notes, has_section)

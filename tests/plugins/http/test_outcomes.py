@@ -3,6 +3,7 @@
 import pytest
 
 from plugins.http.events import HISTORY_MAX
+from serfd.features.status.feature import StatusFeature
 from serfd.hooks import RetryLater, hookimpl
 from tests.plugins.http.http_clients import TOKENS, Client, ask, follow, get
 
@@ -95,7 +96,7 @@ def test_the_members_are_asked_only_while_the_client_waits(cluster, monkeypatch)
             raise RetryLater(1000)
 
     cluster.load(Slow, "slow")
-    survey = cluster._hosts["n1"].daemon.agent.event_survey
+    survey = StatusFeature.of(cluster._hosts["n1"].daemon.agent).event_survey
     rounds = []
     ask_members = survey.outcomes
     monkeypatch.setattr(survey, "outcomes", lambda *args: rounds.append(1) or ask_members(*args))

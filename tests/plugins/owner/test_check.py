@@ -8,6 +8,7 @@ import pytest
 from serfd.config.load import convert
 from serfd.config.services import ServiceSettings
 from serfd.features.failover.resources.groups import Groups
+from serfd.features.services.feature import ServicesFeature
 from tests.plugins.owner.resources import MAJORITY, NODES, Programs, table
 
 pytestmark = pytest.mark.slow
@@ -164,7 +165,7 @@ def test_a_silent_exit_status_of_1_moves_the_resource(serf_cluster, tmp_path, of
         (tmp_path / node).write_text("true")
         check = {"command": ["sh", str(tmp_path / node)], "interval": "2s", "failures": 1}
         if of == "service" and node == "n1":
-            registry = cluster.plugin("owner", on=node).agent._agent.registry
+            registry = ServicesFeature.of(cluster.plugin("owner", on=node).agent._agent).registry
             registry.prepare({"proxy": convert({"check": check}, ServiceSettings)})()
         else:
             cluster.load("health", on=node, hold="0s", checks={"proxy": check})

@@ -5,6 +5,7 @@ from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from serfd.features.status.feature import StatusFeature
 from serfd.sim.truth import Shares
 from serfd.system.logs.formats import details_of
 from tests.sweep.audits import Complaint
@@ -98,7 +99,7 @@ class OutageRun:
             site.spawn(self._ask(askers[second // ASK_EVERY % len(askers)]))
 
     async def _ask(self, asker):
-        status = await self.fleet.hosts[asker].daemon.agent.overview.read()
+        status = await StatusFeature.of(self.fleet.hosts[asker].daemon.agent).overview.read()
         is_catching_up = status.silent and self.fleet.now < self._truth.paused_at[asker] + CATCH_UP
         if self.fleet.hosts[asker].is_in_touch and not is_catching_up:
             # The answer takes a while, and may tell of what has broken since the last look.

@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from serfd.agent.joining import ClusterJoin
 from serfd.config.load import load
 from serfd.features.failover.resources.supervision import FAILURES
+from serfd.features.services.feature import ServicesFeature
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import STARTS, End
 from serfd.system.http.client import HttpPost, HttpReply
@@ -218,7 +219,9 @@ class Site(Cluster):
         """Do what serfd-drain.service and systemd do; the host is back after `seconds`."""
 
         async def shut_down():
-            await host.daemon.agent.registry.set_maintenance("", enable=True, until_restart=True)
+            await ServicesFeature.of(host.daemon.agent).registry.set_maintenance(
+                "", enable=True, until_restart=True
+            )
             self.after(SHUTDOWN_TIME, lambda: self.spawn(stop()))
 
         async def stop():

@@ -3,6 +3,7 @@
 from math import inf
 
 from serfd.events import MemberEvent, MemberEventKind
+from serfd.features.status.feature import StatusFeature
 from tests.sweep.deploys import known_deploys
 from tests.sweep.links import SLOWS_DOWN
 from tests.sweep.shop.site import STARTING
@@ -74,7 +75,7 @@ class DelayAudit:
     async def _ask(self, asker):
         shop = self._shop
         is_new = any(shop.now < it.time + SURPRISE for it in shop.happened(SLOWS_DOWN))
-        status = await shop.hosts[asker].daemon.agent.overview.read()
+        status = await StatusFeature.of(shop.hosts[asker].daemon.agent).overview.read()
         is_due = shop.plan.profile == "wan" or not is_new
         if self._shares.judges("a slow member is not silent", is_due) and status.silent:
             self._complain(f"silent: {asker} has no status of {status.silent}")

@@ -6,7 +6,9 @@ from datetime import UTC, datetime
 
 from serfd.base.errors import CommandError
 from serfd.ctl.job_secret import sealed
+from serfd.features.services.drain.feature import DrainFeature
 from serfd.features.services.drain.order_messages import MaintenanceOrder
+from serfd.features.services.feature import ServicesFeature
 from tests.sweep.outages.site import Site
 from tests.sweep.shop.hosts import ShopHost, ShopMachine
 from tests.sweep.shop.plan import FOR_GOOD, SECRET
@@ -102,7 +104,8 @@ class Shop(Site):
                 enable=enable, wait=True, instance="web", keep=1, timeout=30.0, delay=0.5
             )
             try:
-                state = await self.hosts[by].daemon.agent.change_maintenance(key, order, None)
+                draining = DrainFeature.of(self.hosts[by].daemon.agent)
+                state = await draining.change_maintenance(key, order, None)
                 outcome[1] = ", ".join(f"{it} cannot confirm" for it in state.unconfirmed)
             except CommandError as error:
                 outcome[1] = str(error)
@@ -116,7 +119,7 @@ class Shop(Site):
         """Another service starts beside `web`, and its check does not pass yet."""
         self.record.note(key, "registers another instance")
         table = {"port": 81, "check": {"ttl": "1h"}}
-        self.hosts[key].daemon.agent.registry.register(STARTING, table)
+        ServicesFeature.of(self.hosts[key].daemon.agent).registry.register(STARTING, table)
 
     def _maint(self, host, method, **options):
         """Return whether the daemon has accepted the command."""
@@ -126,7 +129,7 @@ class Shop(Site):
 
         self.record.note(host.name, f"{method}s the service")
         self.operated_at = self.now
-        command = getattr(host.daemon.agent.drains, method)
+        command = getattr(DrainFeature.of(host.daemon.agent).drains, method)
         try:
             waiting = command("web", timeout=30.0, delay=0.5, progress=None, **options)
         except (LookupError, CommandError) as error:

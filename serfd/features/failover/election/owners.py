@@ -112,7 +112,7 @@ class Owners:
             agent, rules, self._plan_review, lambda: self._candidates.has_newcomer()
         )
         # This object is shared by the node's plugins, and so outlasts a reload.
-        self._inheritances: Inheritances = agent._agent.resources.inheritances
+        self._inheritances: Inheritances = agent._failover.resources.inheritances
         # It reads the very dict `_leases`, to which this class keeps adding.
         self._tags = ResourceTags(agent, self._leases, self._elected, self._plan_review)
         self._is_stopped = self._has_acted_alone = False

@@ -118,7 +118,7 @@ class OwnedResource:
         self._supervision: Supervision | None = None
         self._has_told_fitness = False
         self._groups: Groups[OwnedResource] = agent.shared(Groups)
-        inheritances = agent._agent.resources.inheritances
+        inheritances = agent._failover.resources.inheritances
         self._mark = partial(inheritances.mark, self.plugin, name)
         self._is_marked = partial(inheritances.is_marked, self.plugin, name)
         # What `follows` names; None for a leader, and while that resource cannot be found.

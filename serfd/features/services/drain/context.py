@@ -1,13 +1,13 @@
 """`DrainContext`: the node as its drains use it."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
 from serfd.agent import asking
-from serfd.agent.asking import Carrier, NoAnswer
-from serfd.agent.running_node import RunningNode
+from serfd.agent.agent import Agent
+from serfd.agent.asking import NoAnswer
 from serfd.agent.view.catalog import Catalog
 from serfd.events import Instance
 from serfd.features.services.drain.held_resources import HeldResources
@@ -20,25 +20,15 @@ from serfd.protocol.wire import drain_messages as wire
 from serfd.protocol.wire.drain_messages import Counted
 
 
-class AgentParts(Carrier, Protocol):
-    """The members of `FullAgent` that drains need besides those of `RunningNode`."""
-
-    @property
-    def readers(self) -> Readers: ...
-
-    @property
-    def resources(self) -> HeldResources: ...
-
-    def record(self, kind: str, text: str, member: str = "") -> None: ...
-
-
 @dataclass(eq=False, repr=False)
 class DrainContext:
     """What all waits of a node share."""
 
-    node: RunningNode
+    node: Agent
     registry: Registry
-    parts: AgentParts
+    readers: Callable[[], Readers]
+    resources: Callable[[], HeldResources]
+    """These two are built at their first call."""
 
     def __post_init__(self) -> None:
         self.catalog = Catalog()
@@ -50,14 +40,12 @@ class DrainContext:
         self, member: str, message: wire.Message, *, interval: float
     ) -> Deferred[wire.Message | NoAnswer | None]:
         """Ask a member, and send it this node's tags, so that nobody waits for gossip."""
-        return asking.request(
-            self.parts, member, DRAINS, message, interval=interval, with_tags=True
-        )
+        return asking.request(self.node, member, DRAINS, message, interval=interval, with_tags=True)
 
     def tell(self, member: str, message: wire.Message) -> None:
         """Send a member one packet, with this node's tags, and ignore its answer."""
         sent = Question(member, DRAINS.question.encode(message), with_alive=True)
-        self.parts.ask_member(DRAINS.name, sent, lambda *_: None, 0.0, is_paced=False)
+        self.node.ask_member(DRAINS.name, sent, lambda *_: None, 0.0, is_paced=False)
 
     def count(self, service: str, *, without: int | None = None) -> Counted:
         """Count this node's healthy instances of a service: those that stay and those claimed.

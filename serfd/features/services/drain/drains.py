@@ -91,7 +91,7 @@ class Drains(Struct, eq=False):
             case Apply():
                 # News is sent only once, because a copy could overtake later news.
                 tell = partial(self._context.tell, member)
-                return self._context.parts.readers.ask(member, message, tell)
+                return self._context.readers().ask(member, message, tell)
             case Count(_, service):
                 return self._context.count(service)
             case Progress():

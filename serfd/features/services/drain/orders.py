@@ -6,20 +6,18 @@ clocks say. docs/spec/questions.md has the messages.
 """
 
 import logging
-from typing import Protocol
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from serfd.agent.surveys import Asker, LongTopic
+from serfd.agent.surveys import LongTopic
 from serfd.base.bounded import BoundedMap
 from serfd.base.errors import CommandError
 from serfd.base.problems import printable
+from serfd.features.services.drain.context import DrainContext
 from serfd.features.services.drain.drain_state import ERROR_CODES, DrainState, ShowProgress
 from serfd.features.services.drain.drains import Drains
-from serfd.features.services.drain.held_resources import HeldResources
 from serfd.features.services.drain.order_messages import TOPIC, Ask, MaintenanceOrder, Reply
-from serfd.features.services.registry import Registry
 
 TICKET_TIME = 10.0
 """Seconds for which a ticket can begin an order."""
@@ -38,27 +36,18 @@ _UNKNOWN_TICKET = (
 _log = logging.getLogger("serfd.agent")
 
 
-class _Agent(Asker, Protocol):
-    registry: Registry
-    allows_remote_maint: bool
-
-    drains: Drains
-
-    @property
-    def resources(self) -> HeldResources: ...
-
-    def record(self, kind: str, text: str, member: str = "") -> None: ...
-
-
 class Orders:
     """This node's tickets, and the state of the orders that they have begun."""
 
-    def __init__(self, agent: _Agent) -> None:
-        self._agent = agent
+    def __init__(self, context: DrainContext, drains: Drains, *, is_allowed: bool) -> None:
+        self.is_allowed = is_allowed
+        """Whether other members may give orders: the setting `remote_maint`."""
+        self._context = context
+        self._drains = drains
         self._ticket_expiries: BoundedMap[tuple[str, int], float] = BoundedMap(TICKETS_MAX)
         """By member and ticket."""
         self._begun: BoundedMap[tuple[str, int], _Begun] = BoundedMap(ORDERS_MAX)
-        self.topic = LongTopic(agent, TOPIC, Ask, Reply, self._reply)
+        self.topic = LongTopic(context.node, TOPIC, Ask, Reply, self._reply)
 
     def _reply(self, member: str, ask: Ask) -> Reply:
         """Answer a member that asks for a ticket, or that presents one.
@@ -66,13 +55,13 @@ class Orders:
         A new ticket begins its order. A used one gets that order's state, and ends the order's wait
         if it comes without the order.
         """
-        agent = self._agent
+        agent = self._context.node
         key = (member, ask.ticket)
         now = agent.reactor.seconds()
         # The setting is checked only before an order begins, so a reload that turns it off does not
         # keep the sender from following or cancelling that order.
         if key not in self._begun:
-            if not agent.allows_remote_maint:
+            if not self.is_allowed:
                 return Reply(error=_NOT_ALLOWED)
             if not ask.ticket:
                 ticket = agent.random.randrange(1, 1 << 63)
@@ -97,13 +86,13 @@ class Orders:
         verb = "begin" if order.enable else "end"
         text = f"{by} asks to {verb} the maintenance of {printable(order.instance) or 'the node'}"
         _log.info("%s", text)
-        self._agent.record("maint", text)
+        self._context.node.record("maint", text)
         return maybeDeferred(self._begin, order, by, progress).addErrback(_as_refusal)
 
     def _begin(
         self, order: MaintenanceOrder, by: str, progress: ShowProgress | None
     ) -> Deferred[DrainState]:
-        drains = self._agent.drains
+        drains = self._drains
         if order.wait and order.enable:
             return drains.drain(
                 order.instance,
@@ -127,8 +116,8 @@ class Orders:
             )
         # Without `wait`, the order is done once it is stored.
         is_node_withdrawn = order.enable and not order.instance
-        kept_resources = self._agent.resources.kept_in_maintenance() if is_node_withdrawn else []
-        stored = self._agent.registry.set_maintenance(
+        kept = self._context.resources().kept_in_maintenance() if is_node_withdrawn else []
+        stored = self._context.registry.set_maintenance(
             order.instance,
             enable=order.enable,
             reason=order.reason,
@@ -136,7 +125,7 @@ class Orders:
             until_restart=order.until_restart,
             until_gone=order.until_gone,
         )
-        state = DrainState("done", {}, (), {}, tuple(kept_resources), "not waited for")
+        state = DrainState("done", {}, (), {}, tuple(kept), "not waited for")
         return stored.addCallback(lambda _: state)
 
 

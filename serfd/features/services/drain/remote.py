@@ -1,16 +1,12 @@
 """Tells another member to change its maintenance, and follows it. `Orders` is the other side."""
 
-from collections.abc import Sequence
-from typing import Protocol
-
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from serfd.agent import asking
+from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer
-from serfd.agent.surveys import Asker
 from serfd.base.errors import CommandError, DrainIncomplete
-from serfd.events import Member
 from serfd.features.member_names import check_alive
 from serfd.features.services.drain.drain_state import ERROR_CODES, DrainState, ShowProgress
 from serfd.features.services.drain.order_messages import Ask, MaintenanceOrder, Reply
@@ -24,15 +20,12 @@ ORDER_SIZE_MAX = 1024
 """Bytes of an order, which must fit into a packet."""
 
 
-class _Agent(Asker, Protocol):
-    orders: Orders
-
-    def member(self, name: str) -> Member | None: ...
-    def members(self) -> Sequence[Member]: ...
-
-
 def give_order(
-    agent: _Agent, member: str, order: MaintenanceOrder, progress: ShowProgress | None
+    agent: Agent,
+    orders: Orders,
+    member: str,
+    order: MaintenanceOrder,
+    progress: ShowProgress | None,
 ) -> Deferred[DrainState]:
     """Have `member` begin or end maintenance; fires with the final state.
 
@@ -40,41 +33,45 @@ def give_order(
     `FullClusterAgent.change_maintenance` lists the errors.
     """
     if member == agent.name:
-        return agent.orders.carry_out(member, order, progress)
+        return orders.carry_out(member, order, progress)
     size = len(asking.pack(order))
     if size > ORDER_SIZE_MAX:
         raise ValueError(
             f"the request has {size} bytes, of at most {ORDER_SIZE_MAX}: shorten the reason"
         )
-    return Deferred.fromCoroutine(_give(agent, member, order, progress))
+    return Deferred.fromCoroutine(_give(agent, orders, member, order, progress))
 
 
 async def _give(
-    agent: _Agent, member: str, order: MaintenanceOrder, progress: ShowProgress | None
+    agent: Agent,
+    orders: Orders,
+    member: str,
+    order: MaintenanceOrder,
+    progress: ShowProgress | None,
 ) -> DrainState:
     check_alive(member, agent.member(member), (known.name for known in agent.members()))
-    reply = await agent.orders.topic.ask(member, Ask(), insist=True)
+    reply = await orders.topic.ask(member, Ask(), insist=True)
     if reply is NoAnswer.SILENT:
         raise CommandError(f"{member} does not answer, and nothing has changed: run serfctl doctor")
     if isinstance(reply, NoAnswer):
         raise CommandError(f"{member} runs Serf, which knows no maintenance")
     _raise_error(member, reply)
     try:
-        return await _follow(agent, member, Ask(ticket=reply.ticket, order=order), progress)
+        return await _follow(agent, orders, member, Ask(ticket=reply.ticket, order=order), progress)
     except CancelledError:
         # The ticket without the order tells the member to end its wait.
-        _ = Deferred.fromCoroutine(agent.orders.topic.ask(member, Ask(ticket=reply.ticket)))
+        _ = Deferred.fromCoroutine(orders.topic.ask(member, Ask(ticket=reply.ticket)))
         raise
 
 
 async def _follow(
-    agent: _Agent, member: str, ask: Ask, progress: ShowProgress | None
+    agent: Agent, orders: Orders, member: str, ask: Ask, progress: ShowProgress | None
 ) -> DrainState:
     """Repeat the order, which begins only once, until its state is final."""
     shown = None
     silent_rounds = 0
     while silent_rounds < SILENT_ROUNDS_MAX:
-        reply = await agent.orders.topic.ask(member, ask)
+        reply = await orders.topic.ask(member, ask)
         silent_rounds = silent_rounds + 1 if isinstance(reply, NoAnswer) else 0
         if isinstance(reply, Reply):
             _raise_error(member, reply)

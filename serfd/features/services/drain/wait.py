@@ -107,7 +107,7 @@ class DrainWait:
         finally:
             self._context.claims.pop(self.number, None)
             if is_node:
-                self._context.parts.resources.deciding.discard(self.number)
+                self._context.resources().deciding.discard(self.number)
             self._open_questions.cancel()
         storing = self._outcome_of(stored)
         # The handover runs alongside the wait for the readers, which also waits for its end.
@@ -127,7 +127,7 @@ class DrainWait:
                 for member in self._node.members()
                 if health_in(member.tags) == MAINTENANCE
             }
-            self._warnings = await self._context.parts.resources.needed_votes(in_maintenance)
+            self._warnings = await self._context.resources().needed_votes(in_maintenance)
             for warning in self._warnings:
                 _log.warning("%s", one_line(warning))
         return await self._finish(storing, is_withdrawn=True)
@@ -214,7 +214,7 @@ class DrainWait:
         Meanwhile this drain enters its number in `resources.deciding`, which keeps other members
         from beginning to count on this node.
         """
-        resources = self._context.parts.resources
+        resources = self._context.resources()
         # This repeats if the drain has given way, so its last look is always made under its claim.
         while self.number not in resources.deciding:
             resources.deciding.add(self.number)
@@ -352,7 +352,7 @@ class DrainWait:
         self._is_handing_over = True
         self._registry.give_up_resources()
         timeout = max(0.0, self._deadline - self._now)
-        over = Deferred.fromCoroutine(self._context.parts.resources.handed_over(timeout))
+        over = Deferred.fromCoroutine(self._context.resources().handed_over(timeout))
         return over.addErrback(lambda failure: [failure.getErrorMessage()]).addCallback(done)
 
     async def _await_readers(self, *, is_withdrawn: bool, is_forced: bool) -> bool:
@@ -446,7 +446,7 @@ class DrainWait:
         if storing[0] is not None:
             storing[0].raiseException()
         state = self._state("done", {})
-        self._context.parts.record(
+        self._context.node.record(
             "maint", f"{self._target.description} is {'drained' if is_withdrawn else 'back'}"
         )
         if self._progress is not None:

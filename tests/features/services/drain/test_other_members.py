@@ -2,6 +2,7 @@
 
 import pytest
 
+from serfd.features.services.drain.feature import DrainFeature
 from serfd.features.services.drain.order_messages import Ask, MaintenanceOrder
 from serfd.features.services.drain.orders import TICKET_TIME
 from serfd.hooks import CommandError, DrainIncomplete, LastInstance
@@ -26,7 +27,7 @@ def change(site, member, instance="web", *, on="n3", **options):
 def ask(site, question, *, on="n3", member="n2"):
     """Send one message of the protocol, as a repetition of a packet would."""
     agent = site.agent(on)
-    topic = agent._agent.orders.topic
+    topic = DrainFeature.of(agent._agent).orders.topic
     return Wait(site.cluster, lambda progress: agent.as_task(topic.ask(member, question))).result()
 
 
@@ -103,7 +104,7 @@ def test_cancelling_ends_the_wait_of_the_member_but_not_its_maintenance(shop):
     assert drain.is_open_after(1)
     drain.deferred.cancel()
     shop.cluster.run(0.5)
-    assert not shop.cluster._agent_of("n2").drains._waits
+    assert not DrainFeature.of(shop.cluster._agent_of("n2")).drains._waits
     assert "web" in shop.maintenance("n2")
 
 

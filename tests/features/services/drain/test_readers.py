@@ -3,6 +3,7 @@
 import pytest
 
 from serfd.features.services.drain.drains import Drains
+from serfd.features.services.drain.feature import DrainFeature
 from serfd.hooks import CommandError, DrainIncomplete
 from serfd.protocol.wire.drain_messages import Apply, Outcome
 from tests.features.services.drain.conftest import Balancer, Operator
@@ -187,7 +188,8 @@ def test_a_reader_does_not_confirm_by_an_earlier_maintenance(site):
     web.drain("n1").result()
     reader, told = web.agent("n2")._agent, []
     later = Apply(1, reader.incarnation("n1") + 2, "web", is_withdrawn=True)
-    assert reader.readers.ask("n1", later, told.append).why == "the change has not reached it"
+    readers = DrainFeature.of(reader).readers
+    assert readers.ask("n1", later, told.append).why == "the change has not reached it"
     for enable in (False, True):
         web.cluster.run(1)
         assert not told

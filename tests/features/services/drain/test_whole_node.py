@@ -3,6 +3,7 @@
 import pytest
 
 from serfd.features.failover.election.elected_keys import TAGS_SPARED
+from serfd.features.failover.feature import FailoverFeature
 from serfd.hooks import DrainIncomplete
 from tests.features.failover.operations.lamps import (
     FAILING,
@@ -39,9 +40,9 @@ def test_the_successor_runs_when_the_drain_ends_and_a_restart_takes_nothing_back
     site.cluster.stop("n1")
     site.cluster.restart("n1")
     site.cluster.run(60)
-    assert site.agent("n1")._agent.resources.is_drained
+    assert FailoverFeature.of(site.agent("n1")._agent).resources.is_drained
     site.undrain("n1", "").result()
-    assert not site.agent("n1")._agent.resources.is_drained
+    assert not FailoverFeature.of(site.agent("n1")._agent).resources.is_drained
 
 
 def test_a_resource_without_another_candidate_fails_the_drain_unless_it_is_forced(lit):

@@ -6,7 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from serfd.features.agent import FullAgent
+from serfd.features.all_features import FEATURES
+from serfd.features.services.feature import ServicesFeature
 from serfd.features.status.doctor.doctor import Doctor
 from serfd.protocol.effects import Address
 from serfd.protocol.wire.swim_messages import Alive, encode
@@ -18,10 +19,8 @@ from tests.agent.network import PORT, Udp, Wire
 class Network(joining.Network):
     """n1, n2 … at 10.0.0.1, 10.0.0.2 …"""
 
-    agent_class = FullAgent
-
     def __init__(self):
-        super().__init__()
+        super().__init__(FEATURES)
         self.agents, self.doctors = {}, {}
         self.loses = lambda source, to, size: False
         self.closed = set()
@@ -31,7 +30,11 @@ class Network(joining.Network):
             agent, join = self.agent(f"n{number}", f"10.0.0.{number}", **settings)
             self.agents[number] = agent
             self.doctors[number] = Doctor(
-                agent, agent.registry, agent._config.gossip, join, Random(number)
+                agent,
+                ServicesFeature.of(agent).registry,
+                agent._config.gossip,
+                join,
+                Random(number),
             )
             agent.history.start("")
             agent.join([f"10.0.0.{each}" for each in range(1, number)])

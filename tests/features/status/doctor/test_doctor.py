@@ -6,6 +6,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from serfd.base.errors import CommandError
+from serfd.features.services.feature import ServicesFeature
 from serfd.features.status.doctor.doctor import (
     ROUTINE_INTERVAL,
     RUNNING_MAX,
@@ -238,7 +239,9 @@ def test_a_known_member_that_returns_with_an_unreachable_address_is_warned(netwo
     network.fail("10.0.0.3")
     network.run(30)
     agent, join = network.agent("n3", "10.0.0.3", advertise="10.0.0.103")
-    network.doctors[3] = Doctor(agent, agent.registry, agent._config.gossip, join, Random(3))
+    network.doctors[3] = Doctor(
+        agent, ServicesFeature.of(agent).registry, agent._config.gossip, join, Random(3)
+    )
     agent.join(["10.0.0.1"])
     network.run(1)
     [found] = (it for it in network.examine(3, within=30).findings if it.kind == "address")

@@ -10,6 +10,7 @@ from twisted.python.failure import Failure
 
 from serfd.features.services.checks.check import Check
 from serfd.features.services.checks.verdict import Finding, Health
+from serfd.features.services.feature import ServicesFeature
 from tests.features.status.doctor.faulty_network import network  # noqa: F401 - a fixture
 
 LOCAL = {"http": "http://127.0.0.1:8080/health"}
@@ -32,7 +33,9 @@ def examine(network, monkeypatch):  # noqa: F811
         monkeypatch.setattr(Check, "run", lambda _: deferLater(network, 0, Finding, health))
         network.grow(1)
         network.connectTCP = connect
-        network.agents[1].registry.register("web", {"port": 8080, "check": check, **instance})
+        ServicesFeature.of(network.agents[1]).registry.register(
+            "web", {"port": 8080, "check": check, **instance}
+        )
         network.run(2)
         return [each for each in network.examine(1).findings if each.kind != "check"]
 

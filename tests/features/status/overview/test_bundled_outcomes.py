@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+from serfd.features.status.feature import StatusFeature
 from serfd.features.status.overview import delivery_survey
 from serfd.hooks import hookimpl
 from tests.end_to_end.processes import free_port
@@ -115,7 +116,7 @@ def test_a_scripts_output_leaves_its_host_only_with_share_stderr(cluster, client
 
     cluster.load("script", on=["n1", "n2"], handlers=[LEAKS], wait=wait)
     assert (shown(), listed()) == (["n1"], ["n1"])
-    cluster._hosts["n2"].daemon.agent.event_survey.shares_stderr = True
+    StatusFeature.of(cluster._hosts["n2"].daemon.agent).event_survey.shares_stderr = True
     assert (shown(), listed()) == (["n1", "n2"], ["n1", "n2"])
     assert shown(is_admin=False) == []
 

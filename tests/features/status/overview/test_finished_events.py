@@ -3,7 +3,8 @@
 import pytest
 
 from serfd.base.errors import CommandError
-from serfd.features import rpc_commands
+from serfd.features.status import rpc_commands
+from serfd.features.status.feature import StatusFeature
 from serfd.features.status.overview import delivery_survey
 from tests.features.status.overview.waiting import Client
 from tests.plugin_host.dead_letters.operating import Operator, session_on
@@ -107,5 +108,5 @@ def test_the_output_of_a_finished_script_stays_on_its_host(operator, client):
     for member in "n1", "n2":
         Operator(cluster, "script").skip("all", on=member)
     assert members_with_output() == ["n1"]
-    cluster._hosts["n2"].daemon.agent.event_survey.shares_stderr = True
+    StatusFeature.of(cluster._hosts["n2"].daemon.agent).event_survey.shares_stderr = True
     assert members_with_output() == ["n1", "n2"]

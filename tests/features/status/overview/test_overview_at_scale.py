@@ -4,6 +4,7 @@ import pytest
 
 from scripts.large_cluster import LargeCluster
 from serfd.config.settings import Config
+from serfd.features.status.feature import StatusFeature
 from serfd.hooks import NodeProblem
 from serfd.testing.virtual_machine import VirtualAgent, VirtualMachine
 
@@ -28,7 +29,7 @@ def test_a_thousand_members_with_a_dead_rack_are_listed_within_two_seconds():
     for name in dead:
         cluster.kill(name)
     found, began = [], cluster.now
-    agents[0].overview.read().addBoth(found.append)
+    StatusFeature.of(agents[0]).overview.read().addBoth(found.append)
     while not found:
         assert cluster.now - began < 2  # virtual seconds
         cluster.pass_time(0.01)

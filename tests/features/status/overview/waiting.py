@@ -5,6 +5,7 @@ from math import inf
 from twisted.internet.defer import Deferred
 
 from serfd.client.envelopes import envelope
+from serfd.features.status.feature import StatusFeature
 from serfd.features.status.overview.event_wait import EventWait
 
 
@@ -24,7 +25,9 @@ class Client:
         return self.begin(name, payload, since=since, **options).finish()
 
     def unfinished(self, plugin="", since=0):
-        return self.cluster._wait.coroutine(self._agent.delivery_survey.read(plugin, since))
+        return self.cluster._wait.coroutine(
+            StatusFeature.of(self._agent).delivery_survey.read(plugin, since)
+        )
 
     def pass_time(self, seconds):
         """Let time pass, without waiting for hooks as the cluster's own steps do."""
@@ -53,7 +56,9 @@ class Waiting:
     ):
         async def wait():
             wire_name = envelope(name, nodes, tags)
-            sender = EventWait(agent, agent.event_survey, wire_name, plugin, is_admin=is_admin)
+            sender = EventWait(
+                agent, StatusFeature.of(agent).event_survey, wire_name, plugin, is_admin=is_admin
+            )
             if since is None:
                 event = await sender.send(payload.encode(), coalesce=coalesce)
             else:

@@ -6,8 +6,8 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from serfd.config.load import load
-from serfd.features.changed_files import LOOK_TIME_MAX, LOOKS_MAX
-from serfd.features.rpc_commands import problems_and_changed_files
+from serfd.features.status.changed_files import LOOK_TIME_MAX, LOOKS_MAX
+from serfd.rpc.server import commands_of
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def ask(cluster):
     """Return a list that gets the notes of a status when its reply comes."""
     replies = []
     session = SimpleNamespace(agent=cluster._agent_of("n1"), sees_payloads=True)
-    asking = Deferred.fromCoroutine(problems_and_changed_files(session))
+    asking = Deferred.fromCoroutine(commands_of(session.agent)["problems"].function(session))
     asking.addCallback(lambda body: [note["text"] for note in body.get("Reminders", ())])
     asking.addBoth(replies.append)
     cluster.run(0)
