@@ -21,7 +21,7 @@ from serfd.events import (
     Trust,
     UserEvent,
 )
-from serfd.features.cluster_agent import FullClusterAgent
+from serfd.features.cluster_agent import ClusterAgent
 from serfd.features.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.protocol.serf.keys import KeyResult
 
@@ -49,7 +49,7 @@ __all__ = [
 ]
 
 
-class Cluster(FullClusterAgent):
+class Cluster(ClusterAgent):
     """The cluster, of which this application is a member, on the application's own reactor.
 
     `async with Cluster(reactor, "app1") as cluster:` leaves the cluster at the end. Elsewhere, call

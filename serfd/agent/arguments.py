@@ -6,8 +6,9 @@ a status, a number or a duration, one string for a list, pairs for a dict, and N
 for an argument that is empty by default. Bytes, a path or a status may stand for text, because the
 API itself hands those out.
 
-The classes of the plugin API use this as a decorator. At a method's first call, each annotation is
-turned into a conversion, which returns the value in the wanted type, or raises.
+The classes of the plugin API use this as a decorator, or `checked` on single methods. At a method's
+first call, each annotation is turned into a conversion, which returns the value in the wanted type,
+or raises.
 
 `msgspec.convert` cannot do this. It refuses unions such as `str | bytes`, a `Path` in a command and
 a number that ends in a newline, and its errors do not name the key of a dict.

@@ -1,15 +1,20 @@
-"""`FullClusterAgent`: the methods of the optional features that plugins and programs share."""
+"""`ClusterAgent`: how plugins and programs change the cluster, and use the optional features."""
 
-from collections.abc import Callable
-from typing import cast
+from collections.abc import Callable, Mapping, Sequence
+from functools import wraps
+from typing import Any, cast
 
 from twisted.internet.defer import Deferred
 
-from serfd.agent.arguments import checks_arguments
-from serfd.agent.cluster_view import ClusterAgent
+from serfd.agent.arguments import checked
+from serfd.agent.cluster_view import ClusterView
+from serfd.agent.tag_changes import to_set_and_delete
+from serfd.client.envelopes import envelope
+from serfd.events import Query
 from serfd.features.services.drain.order_messages import MaintenanceOrder
 from serfd.features.services.withdrawals import Withdrawal
 from serfd.features.status.overview.cluster_status import ClusterStatus
+from serfd.protocol.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
 lazy from serfd.features.services.drain.drain_state import DrainState
 lazy from serfd.features.services.drain.feature import DrainFeature
 lazy from serfd.features.services.feature import ServicesFeature
@@ -17,15 +22,122 @@ lazy from serfd.features.services.registry import Registry
 lazy from serfd.features.status.feature import StatusFeature
 
 
-@checks_arguments
-class FullClusterAgent(ClusterAgent):
-    """Adds this node's services, drains and the cluster's status."""
+def watched[F: Callable[..., Deferred[Any]]](method: F) -> F:
+    """Pass a method's result through `_watch`, by which a plugin's agent reports its failure."""
+
+    @wraps(method)
+    def call(agent: ClusterAgent, /, *args: object, **kwargs: object) -> Deferred[Any]:
+        return agent._watch(method.__name__, method(agent, *args, **kwargs))
+
+    call.__dict__["is_watched"] = True
+    return cast(F, call)
+
+
+class ClusterAgent(ClusterView):
+    """The commands that plugins and programs with Twisted share."""
+
+    @watched
+    @checked
+    def join(self, addresses: str | Sequence[str], *, replay: bool = False) -> "Deferred[int]":
+        """Join a cluster through any of `addresses`; return the number that answered."""
+        texts = [addresses] if isinstance(addresses, str) else addresses
+        return self._agent.join(texts, replay=replay)
+
+    @watched
+    def leave(self) -> "Deferred[None]":
+        """Leave the cluster gracefully; the process keeps running."""
+        return self._agent.leave()
+
+    @watched
+    @checked
+    def force_leave(self, name: str, *, prune: bool = False) -> "Deferred[None]":
+        """Declare that a failed member has left; with `prune`, forget it."""
+        return self._agent.force_leave(name, prune=prune)
+
+    @watched
+    @checked
+    def update_tags(
+        self,
+        tags: Mapping[str, str | None],
+        *,
+        delete: Sequence[str] = (),
+        store_first: bool = True,
+    ) -> "Deferred[None]":
+        """Delete some tags of this node, then set others; fires when that has been gossiped.
+
+        A tag's value is a string, so write a number as `str(load)`. None deletes the tag.
+
+        Without `tags_file`, a restart of serfd undoes this change. With that setting, the tags
+        change once they are stored; if that fails, so does the command, and nothing has changed.
+        A withdrawal is announced at once, even if the command then fails: a change that sets
+        `health` to `critical` or `maint`, or only deletes other tags. `store_first=False` treats
+        any change in that way.
+        """
+        to_set, unset = to_set_and_delete(tags)
+        return self._agent.update_tags(to_set, delete=[*delete, *unset], store_first=store_first)
+
+    @property
+    def _sender(self) -> str:
+        """The name of the plugin that uses this object; empty in an application."""
+        return ""
+
+    @watched
+    @checked
+    def user_event(
+        self,
+        name: str,
+        payload: bytes = b"",
+        *,
+        coalesce: bool = False,
+        nodes: Sequence[str] | None = None,
+        tags: Mapping[str, str] | None = None,
+    ) -> "Deferred[None]":
+        """Send a user event to all nodes, or to these `nodes` with these `tags`; fires once sent.
+
+        If it may `coalesce`, nodes may get only the latest of several events of the same name.
+        """
+        wire_name = envelope(name, nodes, tags)
+        return self._agent.user_event(wire_name, payload, coalesce=coalesce, plugin=self._sender)
+
+    @watched
+    @checked
+    def respond(self, query: Query, payload: bytes) -> "Deferred[None]":
+        """Answer a query, once and before its deadline. A `query` hook may return the answer."""
+        return self._agent.respond(query, payload)
+
+    @watched
+    @checked
+    def install_key(self, key: str) -> "Deferred[KeyResult]":
+        """Add a key, in base64, to the keyring of every node.
+
+        This method and the next three fail with CommandError only if the nodes cannot be asked; the
+        result shows whether all of them succeeded.
+        """
+        return self._agent.change_keys(INSTALL, key)
+
+    @watched
+    @checked
+    def use_key(self, key: str) -> "Deferred[KeyResult]":
+        """Let all nodes encrypt with this key, which they must have."""
+        return self._agent.change_keys(USE, key)
+
+    @watched
+    @checked
+    def remove_key(self, key: str) -> "Deferred[KeyResult]":
+        """Remove a key, which must not be in use, from the keyring of every node."""
+        return self._agent.change_keys(REMOVE, key)
+
+    @watched
+    def list_keys(self) -> "Deferred[KeyResult]":
+        """Ask all nodes which keys they have."""
+        return self._agent.change_keys(LIST)
 
     @property
     def registry(self) -> "Registry":
         """The `Registry` of this node's service instances, checks and maintenance."""
         return self._services.registry
 
+    @watched
     def cluster_status(self) -> "Deferred[ClusterStatus]":
         """Ask all living members for their problems and maintenance: `serfctl status -all`.
 
@@ -34,6 +146,8 @@ class FullClusterAgent(ClusterAgent):
         """
         return self._status.overview.read()
 
+    @watched
+    @checked
     def drain(
         self,
         instance: "str | Withdrawal" = "",
@@ -82,6 +196,8 @@ class FullClusterAgent(ClusterAgent):
             progress=progress,
         )
 
+    @watched
+    @checked
     def undrain(
         self,
         instance: "str | Withdrawal" = "",
@@ -102,6 +218,8 @@ class FullClusterAgent(ClusterAgent):
             instance, healthy_for=healthy_for, timeout=timeout, delay=delay, progress=progress
         )
 
+    @watched
+    @checked
     def change_maintenance(
         self,
         member: str,
@@ -145,6 +263,10 @@ class FullClusterAgent(ClusterAgent):
             delay=delay,
         )
         return self._draining.change_maintenance(member, order, progress)
+
+    def _watch[T](self, method: str, result: Deferred[T]) -> Deferred[T]:
+        """Return the result of a `watched` method. A program handles failures by itself."""
+        return result
 
     # The features, by name: `Feature.of` would load their code into a plugin's own process.
 

@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 from twisted.internet.defer import Deferred
 
-from serfd.plugin_host.api.core_agent import TimedCall
+from serfd.plugin_host.api.plugin_agent import TimedCall
 from serfd.plugin_host.api.subscriptions import Caller, End, Step, Subscriptions
 from serfd.plugin_host.hook_caller import HookCaller
 from serfd.system.timer import Timer

@@ -1,10 +1,10 @@
 """Whether a node is a working member of its cluster, for health checks."""
 
-from serfd.agent.cluster_view import ClusterAgent
+from serfd.agent.cluster_view import ClusterView
 from serfd.events import Status
 
 
-def why_not_ready(agent: ClusterAgent, *, members_min: int = 1) -> str:
+def why_not_ready(agent: ClusterView, *, members_min: int = 1) -> str:
     """Return why this node is not ready, or an empty string if it is.
 
     It is ready if it is alive, trusts its view, and sees `members_min` living members, itself

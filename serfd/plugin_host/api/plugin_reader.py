@@ -5,18 +5,18 @@ The class lives in the plugin's process.
 """
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
-from typing import Final
+from typing import Final, Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.base.text import error_text
 from serfd.config.redaction import redacted
 from serfd.features.services.drain.drain_state import MaintenanceChange
-from serfd.plugin_host.api.core_agent import CorePluginAgent
 from serfd.protocol.wire.drain_messages import Apply, Outcome
 lazy from serfd.features.services.drain.readers import Readers
 
@@ -24,11 +24,22 @@ RETRY = 1.0
 """Seconds until a function that has raised an exception is called again."""
 
 
+class _Agent(Protocol):
+    """What a reader needs of `PluginAgent`, whose module imports this one."""
+
+    plugin: str
+    logger: logging.Logger
+
+    def as_task[T](self, coro: Awaitable[T]) -> Deferred[T]: ...
+    def failed(self, why: str) -> None: ...
+    def sleep(self, seconds: float) -> Deferred[None]: ...
+
+
 @dataclass(eq=False, repr=False)
 class PluginReader:
     """A reader that a plugin has added with `add_reader`; `apply` is the plugin's function."""
 
-    _agent: CorePluginAgent
+    _agent: _Agent
     _readers: Final["Readers"]
     _apply: Callable[[MaintenanceChange], Awaitable[object] | None]
     _service: str

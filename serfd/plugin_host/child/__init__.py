@@ -15,7 +15,7 @@ Terms:
 
 A new member of the plugins' `Agent` needs no code here if it follows these rules:
 
-- It uses only public members of the daemon's `Agent`, or it is a member of `NodeView`.
+- It uses only public members of the daemon's `Agent` and of its features.
 - What is to be copied is built in, or a Struct, NamedTuple, dataclass, Enum or exception of serfd.
   Any other object arrives as a proxy, as does one whose class has `eq=False`. Each access to a
   proxy waits for the daemon.

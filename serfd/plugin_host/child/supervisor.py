@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.base.errors import UnavailableError
 from serfd.config.redaction import known_secrets
-from serfd.plugin_host.api.core_agent import PluginMetrics
+from serfd.plugin_host.api.plugin_metrics import PluginMetrics
 from serfd.plugin_host.child.output import QUEUE_WAIT_MAX
 from serfd.plugin_host.child.process import STACK_TIME, ChildProcess, Process, Spawn
 from serfd.plugin_host.child.replica import MemberFeed, Update

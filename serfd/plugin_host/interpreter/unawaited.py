@@ -6,7 +6,6 @@ be days later, and without the plugin's name.
 
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from functools import wraps
 from typing import Any, override
 from weakref import ref
 
@@ -20,36 +19,22 @@ UNAWAITED_TIME = 30.0
 """Seconds in which a plugin may still await a failed call whose Deferred it has kept."""
 
 
-def reports_unawaited_failures[C: type](kind: C) -> C:
-    """Let the methods that return a Deferred pass unhandled failures to `_report_unawaited`."""
-    for name in dir(kind):
-        method = getattr(kind, name)
-        returns = getattr(method, "__annotations__", {}).get("return")
-        if not name.startswith("_") and str(returns).startswith("Deferred["):
-            setattr(kind, name, _watching(method))
-    return kind
+def report_if_unhandled[T](agent: Any, method: str, result: Deferred[T]) -> Deferred[T]:
+    """Return the result of a call; a failure that nothing handles goes to `_report_unawaited`."""
+    failure = getattr(result, "result", None)
+    if isinstance(failure, Failure) and not result.paused:
+        # Its traceback keeps the frames that hold this Deferred, so it would never be freed.
+        _ = result.addErrback(lambda _: None)
+        result = fail(failure)
+    _ = result.addErrback(_failed, agent, method, ref(result))
+    return result
 
 
-def _watching(method: Callable[..., Deferred[Any]]) -> Callable[..., Deferred[Any]]:
-    @wraps(method)
-    def call(agent: Any, /, *args: object, **kwargs: object) -> Deferred[Any]:
-        return watch(agent, method(agent, *args, **kwargs))
-
-    def watch(agent: Any, result: Deferred[Any]) -> Deferred[Any]:
-        failure = getattr(result, "result", None)
-        if isinstance(failure, Failure) and not result.paused:
-            # Its traceback keeps the frames that hold this Deferred, so it would never be freed.
-            _ = result.addErrback(lambda _: None)
-            result = fail(failure)
-        return result.addErrback(failed, agent, ref(result))
-
-    def failed(failure: Failure, agent: Any, result: ref[Deferred[Any]]) -> Failure:
-        if not failure.check(CancelledError, NodeStopped):
-            # Most callers handle the failure within this iteration of the reactor.
-            agent.reactor.callLater(0, _FailedCall(agent, method.__name__, failure).look, result())
-        return failure
-
-    return call
+def _failed(failure: Failure, agent: Any, method: str, result: ref[Deferred[Any]]) -> Failure:
+    if not failure.check(CancelledError, NodeStopped):
+        # Most callers handle the failure within this iteration of the reactor.
+        agent.reactor.callLater(0, _FailedCall(agent, method, failure).look, result())
+    return failure
 
 
 @dataclass(eq=False, repr=False)
@@ -111,9 +96,9 @@ def if_unawaited[T](
     fields = vars(watched)
 
     def fired(result: T) -> T:
-        # Whatever waits has added a callback, so nothing does if at most the one of `_watching`
-        # is left. The list's name depends on the version of Twisted. With neither name, the length
-        # of "unknown" prevents a false alarm.
+        # Whatever waits has added a callback, so nothing does if at most `_failed` is left. The
+        # list's name depends on the version of Twisted. With neither name, the length of "unknown"
+        # prevents a false alarm.
         if len(fields.get("_callbacks", fields.get("callbacks", "unknown"))) <= 1:
             clock.callLater(0, look, result)
         return result

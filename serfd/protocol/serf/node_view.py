@@ -1,8 +1,4 @@
-"""`NodeView`: the one definition of what can be read from a node.
-
-`Node` itself, the daemon's `Agent`, the agent of each plugin and an application's `Cluster` all
-inherit it. Whatever is public here is therefore public for plugins and applications.
-"""
+"""`NodeView`: what can be read from a node. `Node` itself and the daemon's `Agent` inherit it."""
 
 from collections.abc import Mapping, Sequence
 

@@ -1,11 +1,13 @@
 """The node as one plugin sees it."""
 
+import inspect
 import os
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, get_origin, get_type_hints
 
 import pytest
+from twisted.internet.defer import Deferred
 
 import serfd
 from serfd.base.errors import ConfigError
@@ -176,3 +178,27 @@ def test_a_plugin_can_follow_the_log(serf_cluster: Any) -> None:
     assert [line.partition(" [")[2] for line in admin.log] == ["WARN] plugins.admin: what is love?"]
     with pytest.raises(ValueError, match="log level 'LOUD' is unknown, expected one of TRACE, "):
         admin.agent.follow_log(print, "LOUD")
+
+
+def public_methods():
+    methods = inspect.getmembers(Agent, inspect.isfunction)
+    return {name: method for name, method in methods if not name.startswith("_")}
+
+
+def test_each_method_with_arguments_checks_them():
+    unchecked = {
+        name
+        for name, method in public_methods().items()
+        if len(inspect.signature(method).parameters) > 1 and not hasattr(method, "checks_arguments")
+    }
+    assert unchecked == set()
+
+
+def test_each_method_that_returns_a_deferred_is_watched_but_as_task():
+    unwatched = {
+        name
+        for name, method in public_methods().items()
+        if get_origin(get_type_hints(method)["return"]) is Deferred
+        and not hasattr(method, "is_watched")
+    }
+    assert unwatched == {"as_task"}

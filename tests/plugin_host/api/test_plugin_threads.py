@@ -7,7 +7,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.hooks import Agent
-from serfd.plugin_host.api.core_agent import THREADS_MAX
+from serfd.plugin_host.api.plugin_threads import THREADS_MAX
 from tests.plugin_host.idle import Idle
 
 

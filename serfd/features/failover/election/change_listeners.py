@@ -17,8 +17,7 @@ from twisted.internet.defer import DeferredLock
 
 from serfd.features.failover.election.elected_keys import ElectedKeys
 from serfd.features.failover.leases.lease import Lease
-from serfd.plugin_host.api.core_agent import retries_of
-from serfd.plugin_host.api.plugin_agent import PluginAgent
+from serfd.plugin_host.api.plugin_agent import PluginAgent, retries_of
 
 LEASES_MAX = 64
 """The most keys that get a lease because a function of `on_change` asks `mine` for them. As many

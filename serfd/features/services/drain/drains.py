@@ -47,7 +47,7 @@ class Drains(Struct, eq=False):
     ) -> Deferred[DrainState]:
         """Begin maintenance; fires `delay` seconds after all readers have applied it.
 
-        `FullClusterAgent.drain` describes the arguments.
+        `ClusterAgent.drain` describes the arguments.
         """
         if keep < 0:
             raise ValueError(f"keep is {keep}, expected a number of instances")
@@ -70,7 +70,7 @@ class Drains(Struct, eq=False):
     ) -> Deferred[DrainState]:
         """End maintenance when the checks pass, and wait until the readers have applied that.
 
-        `FullClusterAgent.undrain` describes the arguments.
+        `ClusterAgent.undrain` describes the arguments.
         """
         _check_seconds("healthy_for", healthy_for or 0)
         wait = self._new_wait(DrainTarget(self._context, instance), timeout, delay, progress)

@@ -14,7 +14,7 @@ TOPIC = "/maint"
 
 
 class MaintenanceOrder(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The arguments of `FullClusterAgent.change_maintenance`."""
+    """The arguments of `ClusterAgent.change_maintenance`."""
 
     enable: bool
     """Whether maintenance is to begin, rather than end."""

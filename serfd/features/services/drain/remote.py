@@ -30,7 +30,7 @@ def give_order(
     """Have `member` begin or end maintenance; fires with the final state.
 
     `progress` gets each new state. Cancelling ends the member's wait, but not its maintenance.
-    `FullClusterAgent.change_maintenance` lists the errors.
+    `ClusterAgent.change_maintenance` lists the errors.
     """
     if member == agent.name:
         return orders.carry_out(member, order, progress)
