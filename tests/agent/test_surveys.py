@@ -7,6 +7,7 @@ from serfd.agent import asking, surveys
 from serfd.agent.asking import NoAnswer
 from serfd.agent.surveys import ANSWER_TIME, PART_SIZE, LongTopic
 from serfd.base.bounded import BoundedMap
+from serfd.features.status.feature import StatusFeature
 from serfd.features.status.long_question import LongQuestion
 from tests.features.status.overview.waiting import Client
 from tests.plugin_host.dead_letters.operating import Operator
@@ -172,7 +173,8 @@ def test_forty_lists_of_all_deliveries_name_no_healthy_member(serf_cluster, sinc
     operator.slow = {"v0"}
     operator.send(*(f"v{number}" for number in range(15)), wait=0.1)
     alone = Client(cluster).unfinished(since=since)
-    reads = [Deferred.fromCoroutine(agent.delivery_survey.read("", since)) for _ in range(40)]
+    survey = StatusFeature.of(agent).delivery_survey
+    reads = [Deferred.fromCoroutine(survey.read("", since)) for _ in range(40)]
     listings = [cluster._wait.deferred(read) for read in reads]
     operator.slow.clear()
     assert [listing["Unanswered"] for listing in listings] == [{}] * 40
