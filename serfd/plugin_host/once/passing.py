@@ -73,8 +73,12 @@ class Passing:
             return Passed.UNSEEN if self._has_passed_unseen(asked) else Passed.NO
         failure = self._table.row_of_failed(event)
         assert failure is not None
-        # This member is to try it again, or the Lamport times have begun anew and it is a new one.
-        if failure.key or not self._agent.event_intake.is_past(event_digest(event)):
+        if failure.key:  # this member is to try it again
+            return Passed.NO
+        # If the Lamport times have begun anew, the asker may have a new event with the same digest.
+        # A kill can also make the snapshot forget an event, but then it has failed here since.
+        has_failed_since = failure.ended_at >= self._table.date() - asked.age
+        if not (has_failed_since or self._agent.event_intake.is_past(event_digest(event))):
             return Passed.NO
         if not self._has_gone_on(event.ltime, since=failure.ended_at):
             return Passed.NO

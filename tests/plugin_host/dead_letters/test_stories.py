@@ -6,8 +6,10 @@ from serfd.plugin_host.dead_letters.delivery_view import DeliveryView
 from serfd.plugin_host.once.ledger import Ledger
 from tests.plugin_host.dead_letters.stories import STORIES
 
-FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5)]
-FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35)]
+KILLED = 21
+"""Both members are killed before their snapshots have the events that they have stored."""
+FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3, 4, KILLED)]
+FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35) if seed != KILLED]
 
 
 @pytest.mark.parametrize("seed", FIRST + FURTHER)
