@@ -7,12 +7,13 @@ short-lived process reads the files, and reports nothing but the settings of tha
 
 from __future__ import annotations
 
+import fcntl
 import marshal
 import os
 import signal
 import sys
-from contextlib import suppress
-lazy from collections.abc import Mapping, Sequence
+from contextlib import contextmanager, suppress
+lazy from collections.abc import Callable, Iterator, Mapping, Sequence
 lazy from typing import Any
 
 from serfd.base.address import RPC_ADDR, RPC_SOCKET_MODE
@@ -59,7 +60,7 @@ def rpc_settings_if_forking(paths: Sequence[str], flags: Mapping[str, Any]) -> R
     if not paths:
         return _judge(flags)
     reader, writer = os.pipe()
-    with open(reader, "rb") as reading, open(writer, "wb", 0) as writing:
+    with open(reader, "rb") as reading, open(writer, "wb", 0) as writing, _lifeline() as tie:
         # The daemon's handlers must not run in the fork, nor here before it can be killed.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         pid = 0
@@ -67,6 +68,7 @@ def rpc_settings_if_forking(paths: Sequence[str], flags: Mapping[str, Any]) -> R
             pid = os.fork()
             if not pid:
                 try:
+                    tie()
                     writing.write(marshal.dumps(_judge(files.preview(paths, flags=flags))))
                 finally:  # The daemon reports any error, when it reads the files itself.
                     os._exit(0)
@@ -81,6 +83,24 @@ def rpc_settings_if_forking(paths: Sequence[str], flags: Mapping[str, Any]) -> R
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     found: RpcSettings | None = marshal.loads(report) if report else None
     return found
+
+
+@contextmanager
+def _lifeline() -> Iterator[Callable[[], None]]:
+    """Yield a function after which the kernel kills a fork when its parent ends, even by kill -9.
+
+    On a disk that hangs, the fork would otherwise stay, with the daemon's output and locks.
+    """
+    reader, writer = os.pipe()
+    with open(reader, "rb", 0) as parents_end, open(writer, "wb", 0) as forks_end:
+
+        def tie() -> None:
+            fcntl.fcntl(forks_end, fcntl.F_SETOWN, os.getpid())
+            fcntl.fcntl(forks_end, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(forks_end, fcntl.F_SETFL, os.O_ASYNC)
+            parents_end.close()  # last, in case the parent has ended already
+
+        yield tie
 
 
 def _judge(settings: Mapping[str, Any]) -> RpcSettings | None:

@@ -1,8 +1,10 @@
 """A plugin that is forked from the starting daemon has nothing that a fresh interpreter lacks."""
 
+import fcntl
 import json
 import os
 import signal
+import subprocess
 import sys
 import threading
 from pathlib import Path
@@ -176,3 +178,23 @@ def test_a_template_that_no_plugin_needs_ends(agents, tmp_path):
     daemon = agents.start("serfd", "n1", "-drop-in-dir=plugins.d")
     lists = Path(f"/proc/{daemon.pid}/task").glob("*/children")
     assert not any(file.read_text() for file in lists)
+
+
+def test_a_kill_during_the_preview_leaves_no_process(tmp_path):
+    file = tmp_path / "serfd.toml"
+    file.touch()
+    with file.open() as leased:
+        # As on a disk that hangs, `open` waits while the file is leased. The signal is ignored.
+        fcntl.fcntl(leased, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(leased, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        command = [SERFD, "-bind=127.0.0.1:0", f"-rpc-addr=unix:{tmp_path}/rpc", f"-config={file}"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as daemon:
+            try:
+                until(
+                    "the file is being opened",
+                    lambda: fcntl.fcntl(leased, fcntl.F_GETLEASE) != fcntl.F_WRLCK,
+                )
+            finally:
+                daemon.kill()
+            # This waits for every process that has the daemon's output.
+            assert daemon.communicate(timeout=20) == (b"", None)
