@@ -107,6 +107,8 @@ def _unbuffer_output() -> None:
     for descriptor, name in enumerate(("stdout", "stderr"), 1):
         buffered = getattr(sys, name)
         raw = FileIO(descriptor, "w", closefd=False)
+        raw.name = f"<{name}>"
         stream = TextIOWrapper(raw, buffered.encoding, buffered.errors, write_through=True)
+        vars(stream)["mode"] = "w"  # as `open` sets it
         setattr(sys, name, stream)
         setattr(sys, f"__{name}__", stream)

@@ -58,6 +58,7 @@ def start(agent):
         "signals": [line for line in status if line.startswith(("SigBlk", "SigIgn"))],
         "interpreter": [repr(sys.flags), sys.warnoptions, gc.isenabled(), sys.path[:3]],
         "output": [type(sys.__stdout__.buffer).__name__, sys.__stdout__.write_through],
+        "names": [[it.name, it.mode] for it in (sys.__stdout__, sys.__stderr__)],
         "main": getattr(sys.modules["__main__"], "__file__", None),
         "family": [os.getppid(), os.getsid(0) == os.getpid()],
         "oom": strings("oom_score_adj"),
