@@ -15,7 +15,7 @@ def pages() -> dict[Path, str]:
         "reference/serfctl.md": reference_pages.serfctl(),
         "reference/plugin-api.md": api_reference.plugin_api(),
         "reference/plugin-api-advanced.md": api_reference.advanced_plugin_api(),
-        "spec/plugin-components.md": api_reference.plugin_components(),
+        "reference/plugin-components.md": api_reference.plugin_components(),
     }
     generated = {_DOCS / name: _NOTICE + content for name, content in whole.items()}
     return generated | settings_tables.pages_with_tables()

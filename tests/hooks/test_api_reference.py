@@ -17,7 +17,7 @@ from serfd.plugin_host.api import specs
 ROOT = Path(__file__).parents[2]
 MAIN = (ROOT / "docs/reference/plugin-api.md").read_text()
 ADVANCED = (ROOT / "docs/reference/plugin-api-advanced.md").read_text()
-PARTS = (ROOT / "docs/spec/plugin-components.md").read_text()
+PARTS = (ROOT / "docs/reference/plugin-components.md").read_text()
 GUIDE = (ROOT / "docs/guides/plugins.md").read_text()
 PUBLIC = {
     name: getattr(module, name)
