@@ -1,6 +1,9 @@
 """The files of `drop_in_dir`, which are plugins without being named in the configuration.
 
 A drop-in that cannot be loaded yields a `Refusal`.
+
+The table of a drop-in that is switched off may stay. A key there with the name of a top-level
+setting is still refused, because it may be misplaced.
 """
 
 import os
