@@ -1,8 +1,8 @@
 """`RecordFile`: stores a `ResyncRecord`, at a cost that does not grow with the cluster.
 
 `NAME.json` has all states as they were at one moment. Each later change of a member appends a line
-to `NAME.changes`, and a member's last line replaces what `NAME.json` says of it. When there are
-more lines than members, and at the stop, the states move into `NAME.json`.
+to `NAME.changes`, and a member's last line replaces what `NAME.json` says of it. When the lines
+far outnumber the members, and at the stop, the states move into `NAME.json`.
 """
 
 import logging
