@@ -3,6 +3,10 @@
 At that moment the daemon has one thread, and has read neither its configuration nor any secret.
 The fork then gives up all that `start_fresh` would not have passed on. If it cannot, it ends, and
 the plugins get fresh interpreters.
+
+The template is a fresh interpreter instead, which takes more time and memory, for a start with
+`--encrypt`, with an option of Python such as `-O`, with a configuration from a pipe, with an
+`rpc_addr` from outside, or on a kernel without `PR_SET_MM_MAP`.
 """
 
 import ctypes
