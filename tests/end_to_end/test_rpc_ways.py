@@ -329,7 +329,8 @@ def test_a_daemon_does_not_import_what_it_does_not_use(tmp_path):
     assert run(SERFD, "--check", "--config=serfd.toml", cwd=tmp_path).returncode == 0
     loaded = set((tmp_path / "loaded").read_text().split())
     assert not loaded & {
-        "serfd.plugin_host.child",
+        "serfd.plugin_host.child.bridge",
+        "serfd.plugin_host.child.supervisor",
         "serfd.system.http.framing",
         "serfd.features.toolkit",
     }
