@@ -77,7 +77,9 @@ class Passing:
             return Passed.NO
         # If the Lamport times have begun anew, the asker may have a new event with the same digest.
         # A kill can also make the snapshot forget an event, but then it has failed here since.
-        has_failed_since = failure.ended_at >= self._table.date() - asked.age
+        # A date in the future proves nothing: the host has booted with a clock that is behind.
+        date = self._table.date()
+        has_failed_since = date - asked.age <= failure.ended_at <= date
         if not (has_failed_since or self._agent.event_intake.is_past(event_digest(event))):
             return Passed.NO
         if not self._has_gone_on(event.ltime, since=failure.ended_at):

@@ -5,7 +5,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.features.status.rpc_commands import change_delivery
 from serfd.plugin_host.delivery.row import id_of
-from serfd.testing import plugin_node
+from serfd.testing import plugin_node, virtual_machine
 from serfd.testing.virtual_daemon import JoinOnce
 from tests.plugin_host.dead_letters.operating import session_on
 from tests.plugin_host.once.site import Site
@@ -246,6 +246,24 @@ def test_a_new_event_that_equals_a_passed_one_runs_when_the_times_begin_anew(pai
     site.wait(40)
     assert "n2:stop" in site.calls
     assert PASSED not in pair.log
+
+
+def test_a_clock_that_is_behind_does_not_make_an_old_failure_a_new_events(pair, monkeypatch):
+    monkeypatch.setattr(plugin_node, "JoinOnce", JoinOnce)
+    site = Site(pair)
+    site.broken = {"n1:stop"}
+    pair.stop("n2")
+    site.send("before", name="before")  # it has the Lamport time that `first` gets later
+    site.send("stop", name="stop", wait=40)
+    site.send("start", name="start")
+    kill(site, "n1")
+    monkeypatch.setattr(virtual_machine, "EPOCH", virtual_machine.EPOCH - 3600)
+    for name in "n1", "n2":
+        pair.simulation.interpreter.snapshots[name].clear()
+        pair.restart(name)
+    kill_n2_with_own_event(site)
+    restart(site, "n2")
+    assert site.calls == ["n2:stop"]
 
 
 def store_stop_behind_a_call(site):
