@@ -132,3 +132,9 @@ def test_the_entries_have_the_signatures_and_docstrings_of_the_code():
     assert "#ownedsettings)" in advanced["ResourceSettings"]
     assert "`gained`" in advanced["OwnedSettings"]
     assert "`gained`" not in advanced["ResourceSettings"]
+
+
+def test_a_class_whose_internal_base_has_its_name_shows_the_inherited_methods():
+    found = entries(PARTS)
+    assert "It inherits" not in found["LongTopic"]
+    assert {"LongTopic.ask", "LongTopic.survey"} <= found.keys()
