@@ -1,5 +1,6 @@
 """How asyncio's client connects; tests/client/test_sessions.py has what it does then."""
 
+import asyncio
 import errno
 import os
 import socket
@@ -10,7 +11,7 @@ import pytest
 
 from serfd.client import CannotConnect, TlsFiles, aio
 from tests.certificates import Authority
-from tests.client.event_loop import run
+from tests.client.event_loop import run, until
 from tests.fake_agent import FakeAgent, RecordedAgent
 
 
@@ -100,5 +101,7 @@ def test_connecting_has_a_time_limit() -> None:
             agent.silent.add("handshake")
             with pytest.raises(CannotConnect, match=r"no answer from|i/o timeout"):
                 await aio.connect(agent.address, timeout=0.05).members()
+            # On a busy machine, the agent's task that accepts the connection may still run.
+            await until(lambda: len(asyncio.all_tasks()) == 1)
 
     run(work())
