@@ -14,6 +14,7 @@ from plugins.http.consul.definitions import Fields, check_table
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.features.services.checks.plan import CheckPlan
+from serfd.features.services.feature import ServicesFeature
 from serfd.hooks import ConfigError
 from tests.plugins.http.http_clients import TOKENS, ask, get
 
@@ -382,7 +383,8 @@ def test_maintenance_by_a_client_of_consul_has_the_name_of_its_token(serf_cluste
     cluster = serf_cluster(1)
     cluster.load("http", tokens=TOKENS, consul={})
     assert ask(cluster, "PUT", "/v1/agent/maintenance?enable=true", token="write").status == 200
-    assert [each.by for each in cluster._agent_of("n1").registry.withdrawals()] == ["write on n1"]
+    registry = ServicesFeature.of(cluster._agent_of("n1")).registry
+    assert [each.by for each in registry.withdrawals()] == ["write on n1"]
 
 
 def test_both_apis_take_a_path_alone_only_for_an_instance_with_a_port(start):
