@@ -7,7 +7,10 @@ from tests.plugin_host.resync.resync_stories import Step, Story, draw, explained
 
 SECOND_ROLE = 2
 """The seed of a story that ends wrong, by a limit that `docs/spec/resync.md` states."""
+STORED_UPDATE = 350010, 350037
+"""A restarted plugin gets a stored update, and then the join with newer tags."""
 SEEDS = [
+    *(pytest.param(seed, marks=pytest.mark.slow) for seed in STORED_UPDATE),
     *(seed for seed in range(1, 5) if seed != SECOND_ROLE),
     *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(5, 25)),
     *(pytest.param(seed, marks=pytest.mark.series) for seed in range(25, 501)),
