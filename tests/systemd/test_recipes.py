@@ -89,7 +89,8 @@ def test_the_recipes_work_as_printed(hosts: list[Machine]) -> None:
 
     second.run("redis-cli save; systemctl stop redis-server")
     first.run("for key in 1 2 3 4 5; do serfctl event -coalesce=false invalidate $key; done")
-    second.until("serfctl plugins | grep 'Could not connect to Redis'")
+    second.until("serfctl plugins | grep 'redis-cli: exit status 1'")
+    second.until("journalctl -u serfd | grep 'Could not connect to Redis'")
     second.run("systemctl start redis-server")
     for host in hosts:
         host.until("""[ "$(redis-cli keys '*')" = page:kept ]""")
