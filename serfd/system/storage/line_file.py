@@ -26,6 +26,7 @@ SIZE_MAX = 1 << 28
 MODE = 0o644
 
 _READ_SIZE = 1 << 20
+_CLOSED = -1
 
 _log = logging.getLogger("serfd.serf")
 
@@ -130,9 +131,11 @@ class LineFile:
                 os.unlink(self._copy_path)
 
     def close(self) -> None:
-        """Close the file, without syncing it."""
-        with suppress(OSError):
-            os.close(self._fd)
+        """Close the file, without syncing it. A second call does nothing."""
+        fd, self._fd = self._fd, _CLOSED  # the next file that is opened may get its number
+        if fd != _CLOSED:
+            with suppress(OSError):  # the descriptor is released even then
+                os.close(fd)
 
     def _drop_incomplete_line(self) -> None:
         # Otherwise the next line would be appended to it.

@@ -297,6 +297,16 @@ def test_closing_writes_and_syncs_waiting_lines(disk: Disk, calls: list[str]) ->
     assert (disk.read(), file.errors) == ("clock: 1\n", 0)
 
 
+def test_abandoning_a_closed_file_spares_the_one_that_has_got_its_descriptor(disk: Disk) -> None:
+    closed = disk.open()
+    wait_for(disk.clock, closed.close())
+    reopened = disk.open()  # it gets the lowest free descriptor
+    closed.abandon()
+    reopened.append(["clock: 1"])
+    wait_for(disk.clock, reopened.flush())
+    assert (disk.read(), reopened.errors) == ("clock: 1\n", 0)
+
+
 # Replacing.
 
 
