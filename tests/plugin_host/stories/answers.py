@@ -2,6 +2,8 @@
 
 from math import inf
 
+from tests.plugin_host.stories.record import EVERYBODY
+
 INVARIANT = "status 0 means that the event has succeeded, and a healthy cluster gets 0 promptly"
 
 RETURN_TIME = 20
@@ -30,11 +32,12 @@ def false_successes(record):
 
 
 def false_failures(record):
-    """A failure is reported only if a call has failed, or a newer event may have replaced it."""
+    """A failure is reported only if a call has failed, or a newer event may have ruled it out."""
     for wait in record.waits_of_clients:
         has_failed = any(call.has_failed for call in wait.event.calls)
         is_replaced = any(event.may_replace(wait.event) for event in record.events)
-        if wait.result == "failed" and not has_failed and not is_replaced:
+        has_cause = has_failed or is_replaced or _is_superseded(record, wait)
+        if wait.result == "failed" and not has_cause:
             yield f"{wait.event} has failed without a cause"
 
 
@@ -71,6 +74,27 @@ def _owes(record, life, wait):
     has_taken = life.accepted.get(event, inf) < wait.began
     is_calm = not _was_disturbed(record, wait.began, wait.ended)
     return is_in_reach and is_calm and (is_chosen or has_taken)
+
+
+def _is_superseded(record, wait):
+    """With `once`, whether the event has waited for a member while a newer one for it has worked.
+
+    Such a member lists the event as failed, and makes no call (spec/once.md, section 6).
+    """
+    event = wait.event
+    if not record.setup.once or event.choice == EVERYBODY:
+        return False
+    for life in record.lives:
+        listed_at = record.superseded.get((event, life.member), inf)
+        if not event.sent_at < life.began <= listed_at <= wait.ended:
+            continue
+        for call in record.calls:
+            newer = call.event
+            is_newer = newer.name == event.name and newer.ltime > event.ltime
+            is_for_it = any(record.chosen_during(newer, life.member, until=listed_at))
+            if is_newer and is_for_it and call.has_worked and call.ended <= listed_at:
+                return True
+    return False
 
 
 def _successes(wait):
