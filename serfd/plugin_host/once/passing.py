@@ -57,7 +57,7 @@ class Passing:
         event = row.event
         if not isinstance(event, UserEvent) or digest_of(event) in self._calls:
             return 0.0
-        if self._table.row_of_failed(event):  # an operator may have queued it
+        if self._table.may_be_retried(event):
             return 0.0
         missed_until = self._ledger.history.met_at + REPLAY_TIME
         if not row.is_restored and self._agent.event_intake.delivered_at(event) > missed_until:

@@ -231,6 +231,50 @@ def test_nor_does_its_replay_although_that_never_coalesces(serf_cluster, tmp_pat
     assert site.listed("n2") == {"stop": PASSED}
 
 
+@pytest.mark.parametrize("coalesce", [False, True])
+def test_the_replay_of_a_failed_event_is_no_retry(serf_cluster, tmp_path, coalesce):
+    cluster = serf_cluster(2, state_dir=str(tmp_path / "state"), replay_on_join=True)
+    site = Site(cluster)
+    site.wait(10)
+    site.broken = {"n1:stop", "n2:stop"}
+    with cluster.errors_allowed():
+        site.send("stop", name="stop", coalesce=coalesce, wait=10)
+        site.send("start", name="start", wait=10)
+        failures = site.listed("n2")
+        site.calls.clear()
+        site.broken.clear()
+        cluster.leave("n2")  # which empties its snapshot
+        restart(site, "n2")
+    assert site.calls == []
+    assert site.listed("n2") == failures
+    daemon = cluster._hosts["n2"].daemon
+    (runner,) = daemon.host.runners()
+    (event,) = runner.deliveries.table.failed_user_events()
+    request = session_on(daemon.agent), runner.plugin.name, id_of(event)
+    Deferred.fromCoroutine(change_delivery("retry", *request, force=True, claimed=""))
+    site.wait(10)
+    assert site.calls == ["n2:stop"]
+
+
+def test_a_new_event_runs_although_all_members_list_its_equal(pair, monkeypatch):
+    monkeypatch.setattr(plugin_node, "JoinOnce", JoinOnce)
+    site = Site(pair)
+    site.wait(10)
+    site.broken = {"n1:stop", "n2:stop"}
+    site.send("stop", name="stop", wait=10)
+    site.send("start", name="start", wait=10)
+    (failed,) = pair._hosts["n2"].daemon.host.runners()[0].deliveries.table.failed_user_events()
+    site.calls.clear()
+    site.broken.clear()
+    pair.leave("n2")
+    pair.leave("n1")
+    pair.restart("n1")
+    pair.restart("n2")
+    assert pair._hosts["n1"].daemon.agent.event_intake.next_ltime == failed.ltime
+    site.send("stop", name="stop", wait=40)
+    assert site.calls in (["n1:stop"], ["n2:stop"])
+
+
 def test_a_new_event_that_equals_a_passed_one_runs_when_the_times_begin_anew(pair, monkeypatch):
     monkeypatch.setattr(plugin_node, "JoinOnce", JoinOnce)
     site = Site(pair)
