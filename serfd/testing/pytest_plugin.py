@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-lazy from serfd.testing import SerfCluster
+from serfd import testing  # pytest would resolve a lazy name here, as it looks for fixtures
 
 
 @pytest.fixture
-def serf_cluster(request: pytest.FixtureRequest) -> Iterator[Callable[..., SerfCluster]]:
+def serf_cluster(request: pytest.FixtureRequest) -> Iterator[Callable[..., testing.SerfCluster]]:
     """Make simulated clusters: `serf_cluster(5)` returns one with the nodes n1 to n5, all joined.
 
     The arguments are those of `serfd.testing.SerfCluster`. The plugins stop when the test ends,
@@ -27,8 +27,8 @@ def serf_cluster(request: pytest.FixtureRequest) -> Iterator[Callable[..., SerfC
     request.getfixturevalue("monkeypatch")
     with ExitStack() as clusters:
 
-        def start(size: int = 3, **options: Any) -> SerfCluster:
+        def start(size: int = 3, **options: Any) -> testing.SerfCluster:
             options.setdefault("folder", request.path.parent)
-            return clusters.enter_context(SerfCluster(size, **options))
+            return clusters.enter_context(testing.SerfCluster(size, **options))
 
         yield start
