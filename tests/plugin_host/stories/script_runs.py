@@ -78,6 +78,8 @@ def needless_notes(fleet):
             run.ended < look.at - 1 for run in programs
         ):
             yield f"at {look.at:.2f}, {look.life} has a note although nothing runs"
+        if fleet.setup.once:  # a member that returns lists what has failed on the others
+            programs = [run for run in fleet.programs if run.began < look.at + 1]
         if "failed event" in look.notes and not any(_has_failed(fleet, run) for run in programs):
             yield f"at {look.at:.2f}, {look.life} has a note although nothing has failed"
 
