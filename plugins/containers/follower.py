@@ -168,18 +168,23 @@ class Follower:
                 self.changed()
             self._wake()
 
+        async def follow_containers() -> None:
+            try:
+                await engine.events("container", self._happened)
+            except Exception:  # noqa: BLE001 - raised again after the loop below
+                end(Failure())
+            else:
+                end(None)
+
         # The streams are not awaited, because some versions of Podman begin them only with an
         # event.
-        events = Deferred.fromCoroutine(engine.events("container", self._happened)).addBoth(end)
-        # Network events have their own stream. If the engine refuses it, the next comparison finds
-        # those changes.
-        networks = Deferred.fromCoroutine(engine.events("network", self._happened))
-        _ = networks.addErrback(lambda failure: failure.trap(EngineError, CancelledError))
-        recall = Tasks(self.agent.logger)
+        tasks = Tasks(self.agent.logger)
+        _ = tasks.start(follow_containers(), "following the events of containers")
+        _ = tasks.start(self._follow_networks(engine), "following the events of networks")
         try:
             await engine.identify()
             self.signs.is_podman = engine.is_podman
-            _ = recall.start(self._recall_stops(engine), "asking for past events")
+            _ = tasks.start(self._recall_stops(engine), "asking for past events")
             # Events may have been missed, so all details are read again.
             self.ended.to_read_next.update(self.ended.containers)
             self._stale_ids = {*self._listed}
@@ -227,9 +232,12 @@ class Follower:
                 failure.raiseException()
         finally:
             self._idle_wait = succeed(result=False)  # the end of the stream must wake nobody now
-            events.cancel()
-            networks.cancel()
-            recall.cancel()
+            tasks.close()
+
+    async def _follow_networks(self, engine: Engine) -> None:
+        # If the engine refuses this stream, the next comparison finds those changes.
+        with suppress(EngineError):
+            await engine.events("network", self._happened)
 
     async def _recall_stops(self, engine: Engine) -> None:
         """Ask the engine for the stops of containers that began while serfd was not connected."""

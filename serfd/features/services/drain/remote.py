@@ -11,6 +11,7 @@ from serfd.features.member_names import check_alive
 from serfd.features.services.drain.drain_state import ERROR_CODES, DrainState, ShowProgress
 from serfd.features.services.drain.order_messages import Ask, MaintenanceOrder, Reply
 from serfd.features.services.drain.orders import Orders
+from serfd.system.tasks import Tasks
 
 POLL_INTERVAL = 0.2
 """Seconds between an answer about an order's progress and the next question."""
@@ -59,8 +60,10 @@ async def _give(
     try:
         return await _follow(agent, orders, member, Ask(ticket=reply.ticket, order=order), progress)
     except CancelledError:
-        # The ticket without the order tells the member to end its wait.
-        _ = Deferred.fromCoroutine(orders.topic.ask(member, Ask(ticket=reply.ticket)))
+        # The ticket without the order tells the member to end its wait. This node's stop must not
+        # cancel that message, or the member would go on with a drain that was called off.
+        cancellation = orders.topic.ask(member, Ask(ticket=reply.ticket))
+        _ = Tasks().start(cancellation, "cancelling an order for maintenance")
         raise
 
 
