@@ -84,8 +84,8 @@ class Crashes:
                 if is_cut_short
                 else record
             )
-        self.review_at = inf
-        """When the last result of `review` changes even if no container does."""
+        self.next_change_at = inf
+        """When the last result of `detect` changes even if no container does."""
 
     def stored(self) -> Stored:
         """Return what the next start of the plugin needs."""
@@ -96,7 +96,7 @@ class Crashes:
         for identity in removed:
             self._records.pop(identity, None)
 
-    def review(
+    def detect(
         self,
         running: Mapping[str, Container],
         ended: Mapping[str, Container],
@@ -116,7 +116,7 @@ class Crashes:
             is_shutting_down: whether the host is shutting down, so that no stop is meant to last.
             now: the time.
         """
-        self.review_at = inf
+        self.next_change_at = inf
         found = {}
         for identity, container in {**ended, **running}.items():
             if not container.has_labels:
@@ -231,9 +231,9 @@ class Crashes:
         return signs.is_podman and self._is_before(container.run.ended_at + PODMAN_DELAY, now)
 
     def _is_before(self, deadline: float, now: float) -> bool:
-        """Whether a deadline lies ahead. If so, another review is due then."""
+        """Whether a deadline lies ahead. If so, `detect` is due again then."""
         if now < deadline:
-            self.review_at = min(self.review_at, deadline)
+            self.next_change_at = min(self.next_change_at, deadline)
         return now < deadline
 
 

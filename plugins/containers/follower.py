@@ -144,7 +144,7 @@ class Follower:
             except CancelledError:
                 raise
             except EngineError as error:
-                self.signs.note_lost_connection()
+                self.signs.connection_lost()
                 if str(error) != self.outage:
                     self.outage = str(error)
                     self.changed()
@@ -164,7 +164,7 @@ class Follower:
             # Note the loss now, and not only when the loop's request fails. With systemd's socket
             # activation, that request may wait and be answered by the restarted engine.
             if not (outcome and outcome.check(CancelledError)):
-                self.signs.note_lost_connection()
+                self.signs.connection_lost()
                 self.changed()
             self._wake()
 
@@ -250,7 +250,7 @@ class Follower:
             self._past_events_since = wall_time
         self.signs.awaits_past_events = False
         for event in events:
-            self.signs.note(event)
+            self.signs.add_event(event)
             action, container, signal, time = event
             at = now - (wall_time - time)
             if action == "start":
@@ -264,7 +264,7 @@ class Follower:
     def _happened(self, event: EngineEvent) -> None:
         """Note an engine's event, and plan the comparison or look that it calls for."""
         action, container, signal, _ = event
-        self.signs.note(event)
+        self.signs.add_event(event)
         # With Podman, a second `cleanup` shows that the container was stopped and did not crash.
         if action == "cleanup" and container in self.ended.containers:
             self.changed()

@@ -101,7 +101,7 @@ class StopSigns:
         self._times: BoundedMap[str, dict[tuple[str, int], list[float]]] = BoundedMap(SIGNALLED_MAX)
         """By container, action and signal, the times of the last two events, oldest first."""
 
-    def note(self, event: EngineEvent) -> None:
+    def add_event(self, event: EngineEvent) -> None:
         """Remember an engine's event if it may show that somebody has stopped the container."""
         if event.action in ("kill", "stop", "cleanup", "die"):
             times = self._times.get(event.container, {})
@@ -109,7 +109,7 @@ class StopSigns:
             times[key] = sorted({*times.get(key, ()), event.time})[-2:]
             self._times.renew(event.container, times)
 
-    def note_lost_connection(self) -> None:
+    def connection_lost(self) -> None:
         """Forget Docker's events. It will tell them again, unless it has been shutting down."""
         if not self.is_podman:
             self.is_docker_lost = self.awaits_past_events = True

@@ -95,10 +95,10 @@ class Recursors:
         for recursor in silent:
             self._demoted_until[recursor] = now + DEMOTION_TIME
             self._loop_tests[recursor].suspect(lookup.question)  # may start a test for a loop
-        self._note_outcome(lookup)
+        self._count_outcome(lookup)
         self._answer(lookup)
 
-    def _note_outcome(self, lookup: Lookup) -> None:
+    def _count_outcome(self, lookup: Lookup) -> None:
         if lookup.reply is not None:
             self._failures_in_a_row = 0
             self._problem.set(None)

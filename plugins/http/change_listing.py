@@ -20,7 +20,7 @@ class ChangeListing(Listing):
     """Knows in which version each part last changed. Its body is only the current version."""
 
     def __init__(self, encode: Callable[[Member], bytes], *, service: str = "") -> None:
-        super().__init__(encode, self._note_changes, service=service)
+        super().__init__(encode, self._begin_version, service=service)
         self._epoch = os.urandom(4).hex()
         self._latest_parts: dict[str, bytes] = {}
         self._changed_in: dict[str, int] = {}
@@ -40,7 +40,7 @@ class ChangeListing(Listing):
             return None
         return sorted(name for name, number in self._changed_in.items() if number > known)
 
-    def _note_changes(self, _: Sequence[bytes]) -> bytes:
+    def _begin_version(self, _: Sequence[bytes]) -> bytes:
         """Begin a new version with the parts that differ now; return that version as the body."""
         self._latest += 1
         for name in {name for name, _ in self.parts.items() ^ self._latest_parts.items()}:

@@ -50,7 +50,7 @@ class KeptTags:
         self.forget([tag for tag, change in changes if change.configured != configured.get(tag)])
         return to_set_and_delete({tag: change.value for tag, change in changes})
 
-    def note(self, tags: Mapping[str, str], deleted: Sequence[str]) -> Deferred[str]:
+    def store(self, tags: Mapping[str, str], deleted: Sequence[str]) -> Deferred[str]:
         """Store a client's change. Fires when that is done, or has failed and is a problem."""
         values: dict[str, str | None] = {**dict.fromkeys(deleted), **tags}
         for tag, value in values.items():

@@ -35,7 +35,7 @@ class Connection(Occupant, Protocol):
     def cut_off(self, reason: str) -> None:
         """Close immediately."""
 
-    def review_right(self) -> None:
+    def reapply_rules(self) -> None:
         """Apply the current rules, and disconnect a client whose right they lower."""
 
 
@@ -68,7 +68,7 @@ class Clients:
         """Use these rules from now on, also for the clients that are connected."""
         self.rules = rules
         for connection in tuple(self.connections):
-            connection.review_right()
+            connection.reapply_rules()
 
     def make_room(self, peer: str, source: str) -> bool:
         """Disconnect a client if a new one needs its slot; False if the new one is refused."""

@@ -28,18 +28,18 @@ def start(tmp_path):
 
 
 def test_a_change_lasts_until_the_host_reboots(start):
-    start()[0].note({"role": "standby", "version": "2"}, ["canary", "absent"])
+    start()[0].store({"role": "standby", "version": "2"}, ["canary", "absent"])
     assert start()[1] == ({"role": "standby", "version": "2"}, ["canary"])
     assert start(boot="second")[1] == ({}, [])
 
 
 def test_nothing_is_kept_where_the_boot_is_hidden(start):
-    start(boot="")[0].note({"role": "standby"}, [])
+    start(boot="")[0].store({"role": "standby"}, [])
     assert start(boot="")[1] == ({}, [])
 
 
 def test_an_edited_tag_wins_even_after_the_edit_is_undone(start):
-    start()[0].note({"role": "standby"}, [])
+    start()[0].store({"role": "standby"}, [])
     assert start({**CONFIGURED, "role": "spare"})[1] == ({}, [])
     assert start()[1] == ({}, [])
 

@@ -186,7 +186,7 @@ class Presence(Struct, eq=False):
             if gap.was_withdrawn and is_out(name):
                 until = inf
             if now >= until:
-                _note_loss(state, name, state.gaps.pop(name).present)
+                _record_loss(state, name, state.gaps.pop(name).present)
                 continue
             # Instances that the member still has, or has again, must not count twice.
             awaited = max(0, gap.present - census.healthy[name] - census.withdrawn[name])
@@ -257,10 +257,10 @@ def _replace_instances(
         was_withdrawn = not (healthy or any(instance.is_healthy for instance in was_present))
         state.gaps[member] = Gap(len(was_present), now, was_withdrawn)
     elif len(was_present) <= len(has) < len(had):
-        _note_loss(state, member, len(had))
+        _record_loss(state, member, len(had))
 
 
-def _note_loss(state: _ServiceState, member: str, had: int) -> None:
+def _record_loss(state: _ServiceState, member: str, had: int) -> None:
     # `pop` moves the member to the end, so the oldest loss is the first to be forgotten.
     state.lost[member] = max(had, state.lost.pop(member, 0))
     if len(state.lost) > REMEMBERED_MAX:

@@ -73,9 +73,9 @@ class Watches(Struct, eq=False):
         are_new = rules != self.rules
         self.rules = rules
         if are_new or not self.serves_when_all_fail:
-            # `_review_failing` builds it anew if it is still needed.
+            # `_update_failing` builds it anew if it is still needed.
             self._failing = None
-        # `failing` without the setting means that it has just been switched off. One more review
+        # `failing` without the setting means that it has just been switched off. One more update
         # then empties the set.
         needs_review = self.serves_when_all_fail or bool(self.failing)
         if are_new or needs_review:
@@ -103,7 +103,7 @@ class Watches(Struct, eq=False):
                     else:
                         self._everybody[name] = member
             if self.serves_when_all_fail or self.failing:
-                changed |= self._review_failing(is_trusted=bool(trust))
+                changed |= self._update_failing(is_trusted=bool(trust))
             for watch in tuple(self.open):
                 try:
                     watch.apply(changed, trust)
@@ -111,7 +111,7 @@ class Watches(Struct, eq=False):
                     logging.getLogger("serfd.agent").exception("A selection failed, closing it")
                     watch.stop()
 
-    def _review_failing(self, *, is_trusted: bool) -> dict[str, Member]:
+    def _update_failing(self, *, is_trusted: bool) -> dict[str, Member]:
         """Update `failing`, and return the members that watches must select again for that.
 
         This comes before the watches get a change, so that no plugin finds a service empty.

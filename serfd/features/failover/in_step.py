@@ -400,7 +400,7 @@ class InStep:
         # For `give_up_after`, a run without a call or with `RetryLater` is no success or failure.
         if self._lease is not None:
             error = None if ended is None else ended.error
-            self._lease.note_run(
+            self._lease.record_run_outcome(
                 has_succeeded=ended is not None and error is None,
                 has_failed=error is not None and not isinstance(error, RetryLater),
             )

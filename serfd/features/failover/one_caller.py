@@ -133,7 +133,7 @@ class OneCaller:
         """The name of the member that holds; empty if none does, or if this node is no voter."""
         return self._lease.holder
 
-    def note_run(self, *, has_succeeded: bool = False, has_failed: bool = False) -> None:
+    def record_run_outcome(self, *, has_succeeded: bool = False, has_failed: bool = False) -> None:
         """Record how a run has ended; neither flag is set without a call, or for `RetryLater`."""
         self._is_failing = has_failed
         self._has_succeeded |= has_succeeded
@@ -180,7 +180,7 @@ class OneCaller:
         self._was_held = self.is_held
         self._has_succeeded = False
         # A failure belongs to one holding, so `give_up_after` counts anew in the next.
-        self.note_run()
+        self.record_run_outcome()
         # While the outside system is down, the members give up in turn. That needs no INFO lines.
         level = logging.DEBUG if self.awaits_recovery else logging.INFO
         if self._was_held:
@@ -238,7 +238,7 @@ class OneCaller:
         is_failing = self._is_failing
         # `give_up_after` counts from the first of the failed calls in a row. After that time the
         # node votes as unfit for a while, so that a fit member takes the lease.
-        giving_up.note(is_trying=is_failing, has_succeeded=has_succeeded, has_failed=is_failing)
+        giving_up.update(is_trying=is_failing, has_succeeded=has_succeeded, has_failed=is_failing)
         if is_failing and giving_up.is_backing_off and not self.awaits_recovery:
             self.awaits_recovery = True
             self._agent.logger.info(

@@ -137,12 +137,12 @@ class LastHealth:
         self._taken.add(check)
         return earlier[check]
 
-    def note_checks(self, statuses: Mapping[str, Health]) -> None:
+    def store_checks(self, statuses: Mapping[str, Health]) -> None:
         """Store the current statuses of the registry's checks."""
         self._of_checks = _healthy(statuses)
         self._results.store_for_next_run(self._of_checks | self._of_node)
 
-    def note_node(self, status: Health) -> None:
+    def store_node(self, status: Health) -> None:
         """Store the status that the checks of plugins now give the node."""
         self._of_node = _healthy({NODE: status})
         self._results.store_for_next_run(self._of_checks | self._of_node)

@@ -43,7 +43,7 @@ class ReturnLimit:
     expired: InitVar[Callable[[], None]]
 
     def __post_init__(self, expired: Callable[[], None]) -> None:
-        """`expired` is called when a withdrawal becomes overdue, and must lead to `review`."""
+        """`expired` runs when a withdrawal becomes overdue, and must lead to `find_overdue`."""
         self.timeout = inf
         """The setting `return_timeout` in seconds; infinite until the daemon has set it."""
         self._beginnings: dict[str, _UnattendedSince] = {}
@@ -62,12 +62,12 @@ class ReturnLimit:
 
     def dates(self) -> dict[str, float]:
         """Return when each unattended withdrawal began, in seconds since 1970, for storing."""
-        self._note_beginnings()
+        self._update_beginnings()
         return {key: beginning.date for key, beginning in self._beginnings.items()}
 
-    def review(self) -> None:
+    def find_overdue(self) -> None:
         """Find the withdrawals that are overdue now, and set the timer for the next one."""
-        self._note_beginnings()
+        self._update_beginnings()
         now = self._node.reactor.seconds()
         deadlines = {
             key: beginning.at + self.timeout for key, beginning in self._beginnings.items()
@@ -126,7 +126,7 @@ class ReturnLimit:
 
     # Steps.
 
-    def _note_beginnings(self) -> None:
+    def _update_beginnings(self) -> None:
         """Note the time for each new unattended withdrawal, and forget those that have ended.
 
         A withdrawal keeps its beginning when it is replaced, as by the next step of a deploy, and

@@ -1,6 +1,6 @@
 """`Returns`: ends maintenance as soon as the checks for which it waits pass.
 
-The `Registry` calls `review` after it has updated the statuses of the checks.
+The `Registry` calls `end_ready` after it has updated the statuses of the checks.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -52,7 +52,7 @@ class Returns(Struct, eq=False):
     """The plugins whose first instances the node's return waits for."""
     _deploys: dict[Scope, _LatestDeploy] = {}
 
-    def note_withdrawal(self, withdrawal: Withdrawal) -> None:
+    def remember_exited_before_deploy(self, withdrawal: Withdrawal) -> None:
         """Remember which instances have exited already, if this withdrawal begins a deploy."""
         latest = self._deploys.get(withdrawal.scope)
         # A deploy renews its withdrawal at each step. Only the first shows the state before it.
@@ -97,7 +97,7 @@ class Returns(Struct, eq=False):
         is_node_well = withdrawal.scope == WHOLE_NODE and not self._checks.fault(NODE)
         return self.may_hold_resources and is_back and is_node_well
 
-    def review(self, reboot_overdue_at: float) -> None:
+    def end_ready(self, reboot_overdue_at: float) -> None:
         """End each withdrawal that waits for checks which pass now."""
         for deploy in self._deploys.values():
             if deploy.exited_before:  # a container that the job restarts is judged like a new one
@@ -109,7 +109,7 @@ class Returns(Struct, eq=False):
             # If this is empty, no check can show that the scope works, and the withdrawal stays.
             instances = self.awaited_in(withdrawal.scope, is_deploy=False)
             if withdrawal.author == "shutdown" and withdrawal.scope == WHOLE_NODE:
-                self._review_shutdown(withdrawal)
+                self._end_shutdown_if_ready(withdrawal)
             elif instances and not any(map(self.why_not_ready, instances)):
                 self._maintenance.end(withdrawal)
                 self._store()
@@ -152,7 +152,7 @@ class Returns(Struct, eq=False):
                 if rounds._has_report_valid_at(check, overdue_at):
                     rounds.recheck(check)
 
-    def _review_shutdown(self, shutdown: Withdrawal) -> None:
+    def _end_shutdown_if_ready(self, shutdown: Withdrawal) -> None:
         """After a reboot, end the whole node's maintenance once the node's own checks pass.
 
         Each instance that still fails gets a withdrawal of its own, and returns when it passes.

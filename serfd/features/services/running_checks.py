@@ -201,7 +201,7 @@ class Checks:
             without_ttl = (
                 check for check, definition in defined.items() if definition.settings.ttl is None
             )
-            self._last_health.note_checks({check: statuses[check] for check in without_ttl})
+            self._last_health.store_checks({check: statuses[check] for check in without_ttl})
         of_node = [statuses[check] for check in self.registrations.instances.checks.get(NODE, ())]
         self.health.set_registered(max(of_node, default=None))
         self._plan_removals()

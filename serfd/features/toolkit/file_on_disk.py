@@ -63,7 +63,7 @@ class FileOnDisk:
         return self._in_thread(content_of, self._target())
 
     def content_hash(self, target: str) -> Deferred[int | None]:
-        """Return a hash of the content of the file `target`, for `note_reloaded`."""
+        """Return a hash of the content of the file `target`, for `finish_reload`."""
         return self._in_thread(_content_hash, target)
 
     def has_only_lines_of(self, template: str) -> Deferred[bool]:
@@ -77,7 +77,7 @@ class FileOnDisk:
         """Whether the right content is known."""
         return self._rendered_hash is not None
 
-    def note_rendered(self, content: bytes) -> bool:
+    def remember_rendering(self, content: bytes) -> bool:
         """Note what has been rendered; return whether it differs from the rendering before."""
         is_new = hash(content) != self._rendered_hash
         self._rendered_hash = hash(content)
@@ -95,7 +95,7 @@ class FileOnDisk:
         """Like `is_damaged`, but fail with OSError instead of waiting for a disk that hangs."""
         return self._deadline.wait(lambda: ensureDeferred(self.is_damaged()))
 
-    async def note_reloaded(self, target: str, *, before: int | None) -> None:
+    async def finish_reload(self, target: str, *, before: int | None) -> None:
         """Remove the marker of the file `target`, and accept what the `reload` command did to it.
 
         `before` is the `content_hash` from before that command.

@@ -100,7 +100,7 @@ class FilePrograms:
         """Run the `check` command on the new file at `path`. Raises ProgramError or OSError."""
         await self._run("check", settings.check, settings.check_timeout, path)
 
-    def note_written(self, settings: FileSettings, content: bytes, *, is_new: bool) -> None:
+    def make_reload_due(self, settings: FileSettings, content: bytes, *, is_new: bool) -> None:
         """Make the reload due, because a run with these settings has written the file.
 
         `is_new` is false if the run has only restored the content, perhaps because a reload that
@@ -136,7 +136,7 @@ class FilePrograms:
         self._reload_failures_in_a_row = 0
         agent.logger.info("%s: reloaded", settings.target)
         agent.metrics.count("reloads")
-        await self._disk.note_reloaded(settings.target, before=before)
+        await self._disk.finish_reload(settings.target, before=before)
         return None
 
     async def verify(self) -> None:

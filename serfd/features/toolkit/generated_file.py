@@ -199,7 +199,7 @@ class GeneratedFile:
             return None
         marker = self._disk.marker_of(path) if settings.reload else ""
         old, new = await self._rendered(path, marker, members)
-        is_new = self._disk.note_rendered(new)
+        is_new = self._disk.remember_rendering(new)
         if self._disk.is_up_to_date(old=old, new=new):
             return None
         check = partial(self._programs.check, settings)
@@ -208,7 +208,7 @@ class GeneratedFile:
             return settings.wait_max
         agent.logger.info("%s written: %d members", path, len(members))
         agent.metrics.count("written")
-        self._programs.note_written(settings, new, is_new=is_new)
+        self._programs.make_reload_due(settings, new, is_new=is_new)
         return None
 
     async def _rendered(

@@ -89,7 +89,7 @@ class RunQueues[R: QueuedRun]:
             dropped += len(queue) >= length_max
             queue.put(next(self._arrivals), run, length_max=length_max)
         self._start_ready()
-        self._review_backlog(dropped=dropped)
+        self._backlog_changed(dropped=dropped)
 
     def all_started(self) -> Deferred[None]:
         """Return a Deferred that fires when no run waits any more."""
@@ -97,7 +97,7 @@ class RunQueues[R: QueuedRun]:
         self._start_ready()
         return done
 
-    def _review_backlog(self, *, dropped: int) -> None:
+    def _backlog_changed(self, *, dropped: int) -> None:
         """Let a subclass act after runs have come or ended; `dropped` ones have just made room."""
 
     def _waiting_runs(self) -> Iterator[R]:
@@ -141,7 +141,7 @@ class RunQueues[R: QueuedRun]:
         if not queue.running and not queue:
             del self._queues[run.queue]
         self._start_ready()
-        self._review_backlog(dropped=0)
+        self._backlog_changed(dropped=0)
 
 
 @dataclass(eq=False, repr=False)

@@ -141,7 +141,7 @@ class Verifier:
         while True:
             shown = await self._shown_digests(question)
             if question.digest in shown:
-                self._note_in_use(question)
+                self._confirm_version(question)
                 misses = 0
                 reload_at = inf
                 await self._agent.sleep(ASK_INTERVAL)
@@ -151,7 +151,7 @@ class Verifier:
             # Only another digest proves that the reload had no effect; silence repeats none. The
             # first such answer sets `reload_at`, and `min` keeps later ones from postponing it.
             if shown:
-                self._note_other_version(question)
+                self._hold_for_other_version(question)
                 if now() >= reload_at:
                     self._repeated_reloads += 1
                     reload_at = inf
@@ -187,13 +187,13 @@ class Verifier:
 
     # What follows from an answer.
 
-    def _note_in_use(self, question: VersionQuestion) -> None:
+    def _confirm_version(self, question: VersionQuestion) -> None:
         if self._repeated_reloads or self._problem.current is not None:
             self._agent.logger.info("%s: the program uses it now", question.target)
         self._repeated_reloads = 0
         self._settle(None)
 
-    def _note_other_version(self, question: VersionQuestion) -> None:
+    def _hold_for_other_version(self, question: VersionQuestion) -> None:
         """Hold back drains, as the program uses another version; list a problem if that lasts."""
         now = self._agent.reactor.seconds()
         self._behind_since = min(self._behind_since, now)

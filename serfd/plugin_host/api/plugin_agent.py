@@ -155,7 +155,7 @@ class PluginAgent(ClusterAgent):
 
         The problem advises an upgrade, and ends five minutes after the member's last such message.
         """
-        self._agent.note_unknown_parts(member, ignored((self.plugin,), keys))
+        self._agent.report_unknown_parts(member, ignored((self.plugin,), keys))
 
     def outages(self) -> Sequence[Outage] | None:
         """Return the members, services and instances that are down, without sending a packet.

@@ -296,7 +296,7 @@ class HttpConnection(Protocol):
         """The client has received everything."""
         self._is_full = False
         self._late = self.unsent = 0
-        self._note_activity()
+        self._mark_most_recently_active()
         if self._phase is Phase.ANSWERED:
             self._go_on()
         elif self._phase is Phase.SENDING and self._body:  # it has none once it is cut off
@@ -470,7 +470,7 @@ class HttpConnection(Protocol):
         else:
             self._hang_up(close_time_max)
 
-    def _note_activity(self) -> None:
+    def _mark_most_recently_active(self) -> None:
         connections = self._server.connections
         if self in connections:
             del connections[self]  # so that it becomes the last one
@@ -478,7 +478,7 @@ class HttpConnection(Protocol):
 
     def _answered(self) -> None:
         """Wait for the next request."""
-        self._note_activity()
+        self._mark_most_recently_active()
         self._is_idle = True
         self._set_alarm(IDLE_TIME_MAX)
         self._phase = Phase.ANSWERED if self._is_full or self._buffer else Phase.READING

@@ -91,7 +91,7 @@ class Writer:
         self._awaiting_this_write.append(ended)
         return self.deadline.wait(lambda: ended).addErrback(_why_it_hangs)
 
-    def note(self, failure: str) -> None:
+    def report_outcome(self, failure: str) -> None:
         """Report the outcome of a write or other use of the file; after a failure, plan a retry."""
         self.failure = failure
         self._report(failure)
@@ -119,7 +119,7 @@ class Writer:
                 self._awaiting_this_write = waiting
                 self._needs_write = False
                 failure = await self.deadline.watch(Deferred.fromCoroutine(self._write_once()))
-                self.note(failure)
+                self.report_outcome(failure)
                 for written in waiting:
                     written.callback(failure)
         finally:

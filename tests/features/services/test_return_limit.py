@@ -33,7 +33,7 @@ def test_a_standby_whose_instance_passes_only_on_the_holder_is_as_down_as_before
     before = down()
     assert before == ({}, [("instance", "n1", "web", "web")])
     host.reboot()
-    host.registry.note_resource()
+    host.registry.expect_resources()
     assert down() == ({}, [])
     host.cluster.run(LIMIT)
     assert (down(), host.tags()) == (before, ("maint", "overdue"))

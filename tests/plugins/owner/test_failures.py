@@ -334,10 +334,10 @@ def test_a_turn_grows_once_however_long_it_is_overdrawn_and_at_most_to_an_hour(s
     for turn in turns:
         assert giving_up.turn == turn
         for _ in range(9):
-            giving_up.note(is_trying=True, has_succeeded=False, has_failed=True)
+            giving_up.update(is_trying=True, has_succeeded=False, has_failed=True)
             giving_up.lengthen_next_turn()
             clock.advance(turn)
-        giving_up.note(is_trying=False, has_succeeded=False, has_failed=False)
+        giving_up.update(is_trying=False, has_succeeded=False, has_failed=False)
 
 
 def test_a_resource_works_if_its_plugin_never_begins_to_supervise_it(serf_cluster):

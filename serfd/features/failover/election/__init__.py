@@ -14,7 +14,6 @@
 
 Words, besides those of `serfd.features.failover`:
 
-    review       one pass of `Owners` over its keys, after a change of members, leases or fitness
     declared     a key for which a function of `on_change` asks `mine`. With a quorum, it gets a
                  lease behind the scenes.
     sticky       an owner keeps its key when a better candidate returns, and has the tag `own-KEY`

@@ -239,7 +239,7 @@ class Candidates:
     # Changes.
 
     def _trust_changed(self, _: object) -> None:
-        self._newcomers.note_trust()
+        self._newcomers.update_awaits_others()
         self._invalidate()
 
     def _happened(self, event: Event) -> None:
@@ -248,7 +248,7 @@ class Candidates:
         # An update of tags is left to `VoterIndex`, which calls `_invalidate` only if the change
         # concerns ownership. This node's own update may also have made room for a missing tag.
         if event.kind is not MemberEventKind.UPDATE:
-            self._newcomers.note_event(event)
+            self._newcomers.update_join_times(event)
             self._invalidate()
         elif any(member.name == self._agent.name for member in event.members):
             self._own_tags_changed()

@@ -58,14 +58,14 @@ class Newcomers(Struct, eq=False):
             settled.discard(self._agent.name)
         return settled
 
-    def note_trust(self) -> None:
+    def update_awaits_others(self) -> None:
         """Record whether this node still waits to meet its cluster."""
         if self._agent.awaits_others:
             self._awaits_others = True
         else:
             self._meet()
 
-    def note_event(self, event: MemberEvent) -> None:
+    def update_join_times(self, event: MemberEvent) -> None:
         """Record that members have joined or gone; `event` must not be an update."""
         now = self._agent.reactor.seconds()
         for member in event.members:

@@ -3,7 +3,7 @@
 A key without a `Lease` is owned by the elected member, so members that see different clusters
 disagree. A key with one is owned by its holder, and `Candidates` only supplies the lease's view.
 
-A review gives each lease a new view, updates this node's tags (`ResourceTags`), and calls the
+A refresh gives each lease a new view, updates this node's tags (`ResourceTags`), and calls the
 functions that the plugin has passed to `on_change` (`ChangeListeners`).
 
 A reload replaces a plugin's `Owners` and their leases. Two things keep its resources on this node
@@ -109,18 +109,18 @@ class Owners:
         """Whether the plugin has asked for the owner of a key that has no lease."""
         # The lambda is needed because `_candidates` does not exist yet.
         self._elected = ElectedKeys(
-            agent, rules, self._plan_review, lambda: self._candidates.has_newcomer()
+            agent, rules, self._plan_refresh, lambda: self._candidates.has_newcomer()
         )
         # This object is shared by the node's plugins, and so outlasts a reload.
         self._inheritances: Inheritances = agent._failover.resources.inheritances
         # It reads the very dict `_leases`, to which this class keeps adding.
-        self._tags = ResourceTags(agent, self._leases, self._elected, self._plan_review)
+        self._tags = ResourceTags(agent, self._leases, self._elected, self._plan_refresh)
         self._is_stopped = self._has_acted_alone = False
         self._may_start_cut_off = False
         self._is_unplugged = False
         self._view_changed: Callable[[], None] = lambda: None  # set by `group_lease`
-        self._timer = Timer.in_plugin(agent, self._review)
-        self._listeners = ChangeListeners(agent, self._elected, self._plan_review)
+        self._timer = Timer.in_plugin(agent, self._refresh)
+        self._listeners = ChangeListeners(agent, self._elected, self._plan_refresh)
         self._candidates = Candidates(agent, rules, self._members_changed, self._own_tags_changed)
         self._is_booting = agent.registry.is_booting
         self._subscriptions = [agent.registry.follow_withdrawals(self._withdrawals_changed)]
@@ -137,7 +137,7 @@ class Owners:
         """
         # Asking has side effects: here, and at `_has_unleased_keys` below. A plugin does not
         # register keys without a lease, so this class learns of them from such questions.
-        self._note_sticky(key_text(key))
+        self._keep_sticky_tag(key_text(key))
         if (lease := self._leases.get(key_text(key))) is not None:
             # Either name may be empty, or no candidate any more; `member` then returns None.
             for name in lease.holder, lease.first_candidate:
@@ -198,7 +198,7 @@ class Owners:
         double up to 30 s, or after the seconds of a `RetryLater`.
         """
         self._listeners.functions.append(function)
-        self._plan_review()
+        self._plan_refresh()
 
     async def release(self) -> None:
         """Give up all keys, because this node is leaving; for the hook `leaving`.
@@ -319,19 +319,19 @@ class Owners:
         """Set whether this node leaves `key` to a working holder even if that ranks lower."""
         if is_held_back is not self._keys[key].has_given_up:
             self._keys[key].has_given_up = is_held_back
-            self._plan_review()
+            self._plan_refresh()
 
     def _allow_cut_off_start(self, *, is_allowed: bool) -> None:
         """Set whether this node may begin to hold after it has lost several voters at once."""
         if is_allowed is not self._may_start_cut_off:
             self._may_start_cut_off = is_allowed
-            self._plan_review()
+            self._plan_refresh()
 
     def _set_unplugged(self, *, is_unplugged: bool) -> None:
         """Set whether this node has a link neither to the resource's clients nor to the members."""
         if is_unplugged is not self._is_unplugged:
             self._is_unplugged = is_unplugged
-            self._plan_review()
+            self._plan_refresh()
 
     @property
     def is_released(self) -> bool:
@@ -347,7 +347,7 @@ class Owners:
         """
         if is_unfit is not self._keys[key].votes_as_unfit:
             self._keys[key].votes_as_unfit = is_unfit
-            self._plan_review()
+            self._plan_refresh()
 
     # Leases.
 
@@ -374,13 +374,13 @@ class Owners:
     def _add_lease(
         self, key: str, scope: str, changed: Callable[[], object], start_max: float
     ) -> Lease:
-        """Create the lease of `key`. Each change of it schedules a review, and calls `changed`."""
+        """Create the lease of `key`. Each change of it schedules a refresh, and calls `changed`."""
 
         # Leases exclude each other if their plugin, key and `scope` are the same. A declared key's
         # scope is a text made of `tags` and `prefer`, so that two `Owners` which differ in those do
         # not compete for it. All other keys have the empty scope.
         def report() -> None:
-            self._plan_review()
+            self._plan_refresh()
             changed()
 
         self._leases[key] = Lease(
@@ -389,11 +389,11 @@ class Owners:
             scope,
             self._rules.terms_for(start_max),
             report,
-            self._plan_review,
+            self._plan_refresh,
             self._rules.witnesses,
         )
-        self._note_sticky(key)
-        self._plan_review()
+        self._keep_sticky_tag(key)
+        self._plan_refresh()
         return self._leases[key]
 
     def _leave_inheritances(self) -> None:
@@ -425,7 +425,7 @@ class Owners:
                 lease.close()
             else:
                 self._update_members(key, lease, own)
-                self._note_owner(key, has_joined=own.has_joined)
+                self._record_owner(key, has_joined=own.has_joined)
         self._view_changed()
 
     def _is_cut_off(self) -> bool:
@@ -461,7 +461,7 @@ class Owners:
         if not self._rules.follows:
             lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
 
-    def _note_owner(self, key: str, *, has_joined: bool) -> None:
+    def _record_owner(self, key: str, *, has_joined: bool) -> None:
         """Record a new owner of `key` in the node's history, and remember the last other owner."""
         owner = self.owner(key)
         name = "" if owner is None else owner.name
@@ -494,15 +494,15 @@ class Owners:
             self._subscriptions.pop()()
 
     def _withdrawals_changed(self) -> None:
-        """Schedule a review if a change of this node's maintenance has changed `_is_booting`."""
+        """Schedule a refresh if a change of this node's maintenance has changed `_is_booting`."""
         is_booting = self._agent.registry.is_booting
         if self._is_booting != is_booting:
             self._is_booting = is_booting
-            self._plan_review()
+            self._plan_refresh()
 
     def _is_elected(self, key: str | bytes) -> bool:
         """Whether membership elects this node for `key`, regardless of any lease."""
-        self._note_sticky(key_text(key))
+        self._keep_sticky_tag(key_text(key))
         return self._elected_here(key) == self._agent.name
 
     @property
@@ -517,17 +517,17 @@ class Owners:
     # Reports of changes.
 
     def _members_changed(self) -> None:
-        # A plugin that only asks `owner` or `mine` for plain keys needs no review.
+        # A plugin that only asks `owner` or `mine` for plain keys needs no refresh.
         if self._listeners.functions or self._tags.sticky_keys or self._leases:
-            self._plan_review(GATHER_TIME)
+            self._plan_refresh(GATHER_TIME)
 
-    def _plan_review(self, delay: float = 0.0) -> None:
-        """Schedule a review of the owners in `delay` seconds, unless one is due earlier."""
+    def _plan_refresh(self, delay: float = 0.0) -> None:
+        """Schedule a refresh of the owners in `delay` seconds, unless one is due earlier."""
         if not self._is_stopped:
             self._timer.set_within(delay)
 
-    async def _review(self) -> None:
-        """Review the owners: update the leases, and then tell the listeners."""
+    async def _refresh(self) -> None:
+        """Refresh the owners: update the leases, and then tell the listeners."""
         # Time alone can change an owner: when a member has settled, or `alone_after` has passed.
         due = self._candidates.next_settled()
         if self._agent.awaits_others:
@@ -573,7 +573,7 @@ class Owners:
 
     # Tags.
 
-    def _note_sticky(self, key: str) -> None:
+    def _keep_sticky_tag(self, key: str) -> None:
         """With `sticky`, maintain the tag `own-KEY` for this key from now on."""
         if self._rules.terms.is_sticky:
             self._tags.add_sticky(key)
@@ -599,4 +599,4 @@ class Owners:
 
     def _own_tags_changed(self) -> None:
         if self._tags.is_incomplete:  # there may be room now for a tag that is missing
-            self._plan_review(GATHER_TIME)
+            self._plan_refresh(GATHER_TIME)

@@ -152,7 +152,7 @@ class Holder:
     def gone(self) -> None:
         """Report that the resource has vanished from this node; it is taken again if wanted."""
         if self.is_held:
-            self._state.note_gone()
+            self._state.clear_held()
             self._changed()
             self._start()
 

@@ -20,7 +20,7 @@ class Departures(Struct, eq=False):
     _find_member: Callable[[str], Member | None]
     _voted_until: dict[str, float] = {}
 
-    def note_voters(
+    def update_former_voters(
         self, now: float, before: Collection[str], after: Collection[str], *, most: int
     ) -> None:
         """Record a change of the voters, and keep the `most` latest former ones."""

@@ -27,7 +27,7 @@ class Lateness:
     _round_trip: float = 0.0
     _slowed_until: float = -math.inf
 
-    def note_vote(self, now: float, vote: Vote) -> None:
+    def measure_round_trip(self, now: float, vote: Vote) -> None:
         """Take in a vote that has arrived."""
         known = self._state.known
         # Only the first vote on each ballot is measured, which is that of the quickest voter.
@@ -55,7 +55,7 @@ class Workload:
     def __init__(self) -> None:
         self._booked_until = -math.inf
 
-    def note_steps(self, began: float, ended: float, *, most: float) -> None:
+    def book_steps(self, began: float, ended: float, *, most: float) -> None:
         """Book the time for a lease's steps, but for at most `most` seconds beyond their end."""
         until = max(self._booked_until, began) + BOOKING * (ended - began)
         self._booked_until = max(self._booked_until, min(until, ended + most))

@@ -334,7 +334,7 @@ class Lease:
         before = self.view.voters
         # Former voters matter only for counting a quorum (`grants.would_know_holder`).
         if view.voters != before and self.terms.quorum:
-            self._departures.note_voters(now, before, view.voters, most=self.terms.members)
+            self._departures.update_former_voters(now, before, view.voters, most=self.terms.members)
         # In a reload, the replaced lease keeps its request until `end_reservation` is called.
         is_reserved = self.end_reservation is not None
         view = view._replace(departures=self._departures.times(), is_reserved=is_reserved)
@@ -366,14 +366,14 @@ class Lease:
             self._on_recovery()
 
     def _advanced(self) -> None:
-        self._note_holder()
+        self._update_holder()
         if (change := self._session.take_change(self._now())) is not None:
             self._tell_users(change)
 
     def _renewed(self) -> None:
         self.granted_until = max(self.granted_until, self._state.expiry)
 
-    def _note_holder(self) -> None:
+    def _update_holder(self) -> None:
         """Update `granted_until` and `last_holder`, and call `moved` if there is news for it."""
         if self.terms.quorum:  # a follower has none until it has found its leader
             # When `fail_after` shortens the term, the next ballot shortens the earlier requests.

@@ -85,13 +85,13 @@ class LeaseDriver:
                 self._step_once()
         finally:
             self._is_stepping = False
-            self._workload.note_steps(began, self._now(), most=self._state.known.terms.term)
+            self._workload.book_steps(began, self._now(), most=self._state.known.terms.term)
 
     def _voted(self, vote: Vote) -> None:
         """Take in a vote, and take a full step unless it only confirms what is known."""
         now = self._now()
         due = self._state.due
-        self._lateness.note_vote(now, vote)
+        self._lateness.measure_round_trip(now, vote)
         if self._routine.absorb_if_unchanged(now, vote):
             if self._state.due != due:
                 self.renewed()
@@ -99,7 +99,7 @@ class LeaseDriver:
             return
         # A Serf agent as a witness knows no leases, and sends a plain ack, which is ignored.
         if vote.voter in self.session.witnesses:
-            self.status.problems.note_witness(vote.voter, can_vote=vote.uptime is not None)
+            self.status.problems.set_witness_can_vote(vote.voter, can_vote=vote.uptime is not None)
         mark = self._state.watermark.mark
         if self.session.voted(self._now(), vote):
             if self._state.watermark.mark > mark:

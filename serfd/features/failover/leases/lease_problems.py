@@ -93,7 +93,7 @@ class LeaseProblems:
         due = min(self._update_outage(now), self._update_witness(now))
         return min(due, self._update_spare(now))
 
-    def note_witness(self, name: str, *, can_vote: bool) -> None:
+    def set_witness_can_vote(self, name: str, *, can_vote: bool) -> None:
         """Record that a witness has answered, and whether it knows ballots, as Serf does not."""
         if can_vote:
             self._serf_witnesses.discard(name)

@@ -66,7 +66,7 @@ class LeaseReport:
         known = self._known
         members = self._session.membership_view
         is_holding = self._state.phase is Phase.HOLDING
-        self._note_holder(now, self._state.holder)
+        self._update_held_since(now, self._state.holder)
         is_moved = is_holding and self._overrides.is_this_node_chosen(now)
         first = members.order[0] if members.order else known.name
         # When the move's effect ends, the best candidate takes the resource back, unless the lease
@@ -102,7 +102,7 @@ class LeaseReport:
             self._resources.report(self._state.session, report)
         return kept_at if now < kept_at else math.inf
 
-    def _note_holder(self, now: float, holder: str) -> None:
+    def _update_held_since(self, now: float, holder: str) -> None:
         if holder != self._holder:
             # The first holder that this member hears of may have held for long.
             is_seen = self._has_known_holder or holder == self._known.name

@@ -38,7 +38,7 @@ class LeaseStatus:
         self.facts.fault = fault
         return is_news
 
-    def note_job(self) -> None:
+    def mark_as_job(self) -> None:
         """Record that the resource is a job."""
         self.facts.is_job = True
 

@@ -109,7 +109,7 @@ class Downtime:
 
     def told(self, report: Report, outage_in: float) -> None:
         """A holder has failed to start a resource, which is an outage in `outage_in` seconds."""
-        self._note_down(report.subject, self._agent.reactor.seconds() + outage_in)
+        self._record_down(report.subject, self._agent.reactor.seconds() + outage_in)
         self._plan_look(INTERVAL)
 
     def stop(self) -> None:
@@ -121,7 +121,7 @@ class Downtime:
         if not self._is_stopped:
             self._timer.set_within(delay)
 
-    def _note_down(self, subject: str, outage_at: float) -> None:
+    def _record_down(self, subject: str, outage_at: float) -> None:
         """Record that a resource is down beyond doubt, and is an outage by `outage_at`."""
         now = self._agent.reactor.seconds()
         self._down[subject] = _still_down(self._down.get(subject), outage_at, now)
@@ -199,7 +199,7 @@ class Downtime:
         elif states and subject in self._down and self._down[subject].is_doubtful:
             # The holder answers, and has not started the resource, so the doubt is over. `inf`
             # leaves `outage_at` as it is, because the earlier time counts.
-            self._note_down(subject, inf)
+            self._record_down(subject, inf)
             self._plan_look(0.0)
 
 

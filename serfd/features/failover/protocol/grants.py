@@ -100,7 +100,7 @@ class Grants:
         """The last ballot that a quorum has granted. A holder must let go at its `until`."""
         return self.sent.get(self._last_granted_number) or SentBallot(-math.inf, -math.inf)
 
-    def note_ballot(self, now: float, number: int, term: float) -> None:
+    def add_sent_ballot(self, now: float, number: int, term: float) -> None:
         """Record a ballot that is about to be sent."""
         # A ballot replaces the request of those before it, so a shorter term shortens theirs too.
         # Otherwise n1 would rely on an old grant when the voters already grant n2 (leases.md §4).

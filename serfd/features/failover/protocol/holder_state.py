@@ -121,7 +121,7 @@ class HolderState:
         self._failures = 0
         return True
 
-    def note_gone(self) -> None:
+    def clear_held(self) -> None:
         """Record that the held resource has vanished from this node without a release."""
         self.is_held = False
 

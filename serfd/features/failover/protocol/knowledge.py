@@ -50,13 +50,13 @@ class Knowledge:
         self.round_began_at = self.now
         self.first_of_round = self.number + 1
 
-    def note_ballot(self) -> None:
+    def begin_ballot(self) -> None:
         """Number a new ballot, and forget the members that no longer vote."""
         self.number = self.number + 1
         self.sent_at = self.now
         self.heard = {name: heard for name, heard in self.heard.items() if name in self.view.voters}
 
-    def note_own_vote(self, vote: Vote) -> None:
+    def set_own_vote(self, vote: Vote) -> None:
         """Record what this node's own voter says, whether it was asked or not."""
         self.own = vote
         self.own_until = self.now + vote.local.remaining

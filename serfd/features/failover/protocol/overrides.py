@@ -66,7 +66,7 @@ class Overrides:
         """Whether this node held until a recent reload, and has not taken the lease again yet."""
         return now < self.heir_until
 
-    def note_phase(self, now: float) -> None:
+    def update_for_phase(self, now: float) -> None:
         """Update what depends on the phase; call it after each step of the state."""
         # The tag stays for the whole drain. If n1 removed it as soon as n2 bids, n2 would go back
         # to waiting for n1.
@@ -84,7 +84,7 @@ class Overrides:
             self._holds_by_choice = True
             self.move_expires_at = -math.inf
 
-    def note_chosen(self, now: float, chosen: str) -> None:
+    def set_chosen_member(self, now: float, chosen: str) -> None:
         """Record which member is chosen according to this node's own voter, if any."""
         self._chosen_member = chosen
         self._chosen_until = now + self._state.known.terms.term

@@ -87,7 +87,7 @@ class Routine:
         if heard.vote.ballot.number < known.number:
             known.heard[vote.voter] = Heard(vote, known.sent_at)
         if is_own:
-            known.note_own_vote(vote)
+            known.set_own_vote(vote)
         # A standby must wake when the holder's request expires. That time can move closer, because
         # a holder requests less time once its resource has started.
         if not is_holding:

@@ -46,7 +46,7 @@ class Schedule:
             name: until for name, until in self.request_expiries.items() if until > now
         }
 
-    def note_vote(self, vote: Vote) -> None:
+    def confirm_ended_request(self, vote: Vote) -> None:
         """A vote on a ballot of this round that requests nothing confirms the end of a request."""
         if not vote.ballot.duration and vote.ballot.number >= self._known.first_of_round:
             self.request_expiries.pop(vote.voter, None)

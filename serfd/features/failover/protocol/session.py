@@ -177,19 +177,19 @@ class Session:
         if vote.voter in self.witnesses and vote.uptime is None:
             return False
         if vote.voter == self.state.known.name:
-            self._note_own_vote(now, vote)
+            self._apply_own_vote(now, vote)
         # The number 0 marks news of a move from the own voter. It answers no ballot.
         if vote.ballot.number:
             self.state.known.view = self._view(now)
             self.state.voted(now, vote)
         return True
 
-    def _note_own_vote(self, now: float, vote: Vote) -> None:
+    def _apply_own_vote(self, now: float, vote: Vote) -> None:
         state = self.state
         chosen = vote.local.chosen
         # A move has begun or ended, which changes the order, so the last votes may be outdated.
         self.is_urgent |= chosen != self.overrides.chosen_member(now)
-        self.overrides.note_chosen(now, chosen)
+        self.overrides.set_chosen_member(now, chosen)
         # n1 holds, and n2 is a move's target. n2's votes ask n1 to hand over only once a quorum has
         # answered n2, so n1's last ballot may have reached n2 too early. n1 therefore sends another
         # whenever its own voter reports a ballot of n2, instead of waiting until one is due.
@@ -212,7 +212,7 @@ class Session:
             known.terms = known.terms._replace(term=term)
         known.view = self._view(now)
         self.state.advance(now)
-        self.overrides.note_phase(now)
+        self.overrides.update_for_phase(now)
 
     def take_change(self, now: float) -> Change | None:
         """Return what the users must be told now, if anything. They answer with `use`."""

@@ -126,30 +126,30 @@ class LeaseState:
         self.advance(now)  # a lease that has expired is not renewed by a vote that was waiting
         known = self.known
         if vote.voter == known.name:
-            known.note_own_vote(vote)
-        self.watermark.note_vote(vote)
+            known.set_own_vote(vote)
+        self.watermark.adopt_if_higher(vote)
         # The own voter says unasked when a holder has ended its request. A member with a request
         # keeps its round, because a new one would discard its grants.
         if vote.local.given_back_by and self.phase not in REQUESTING:
-            self.succession.note_given_back(vote.local.given_back_by)
+            self.succession.record_give_back(vote.local.given_back_by)
             self._begin_round()  # the votes so far name the holder
         else:
-            self.succession.note_holder_in(vote)
+            self.succession.update_last_holder(vote)
         sent = self.grants.sent.get(vote.ballot.number)
         if sent is not None and not known.is_overtaken(vote):
-            self.schedule.note_vote(vote)
+            self.schedule.confirm_ended_request(vote)
             if vote.voter in known.view.voters:
                 known.heard[vote.voter] = Heard(vote, sent.at)
 
     def advance(self, now: float) -> None:
         """Make the transitions that are due."""
         self.known.now = now
-        self.succession.note_unfit_later_holders()
+        self.succession.update_later_holders()
         # Count before the transitions, since `has_expired` goes by the last granted ballot.
         if self.phase in REQUESTING:
             self._count_grants()
         if self.is_involved() and self.known.view.may_begin:
-            self.succession.note_able()
+            self.succession.start_able_time()
         # Another member may have taken over during the stall; see `NoQuorum.is_outvoted`.
         if self.phase is Phase.HOLDING and self.known.has_slept:
             self._no_quorum.woke_at = now
@@ -356,7 +356,7 @@ class LeaseState:
 
     def _next_phase(self) -> Phase | None:
         if self.phase is Phase.LOOKING:
-            self.succession.note_free(is_free=self.is_free())
+            self.succession.set_free(is_free=self.is_free())
         for phases, condition, then in TRANSITIONS:
             if self.phase in phases and condition(self):
                 return then
@@ -367,12 +367,12 @@ class LeaseState:
         if self.phase is Phase.BIDDING:
             rivals = self.rivals
             if rivals:
-                self.succession.note_collision(min(rivals))
+                self.succession.count_collision(min(rivals))
         self.phase = phase
         if phase is Phase.HOLDING:  # the round goes on: the votes on the bid are the first grants
             self._is_work_leased = True
             self._no_quorum.woke_at = -math.inf
-            self.succession.note_won()
+            self.succession.reset_after_win()
             return
         self.watermark.withdraw_announcement()
         # It stays set from STOPPING to BIDDING, because the resource may still be running.
@@ -382,7 +382,7 @@ class LeaseState:
 
     def _begin_round(self) -> None:
         self.known.begin_round()
-        self.succession.note_free(is_free=False)
+        self.succession.set_free(is_free=False)
         self.grants.clear()
 
     def _next_transition_at(self) -> float:
@@ -462,8 +462,8 @@ class LeaseState:
             needed = duration if self.work else max(0.0, self.stuck_until - known.now)
             duration = max(duration, self.restarts_until - known.now)
             restart_wait = duration - needed
-        known.note_ballot()
-        self.grants.note_ballot(known.now, known.number, known.terms.term)
+        known.begin_ballot()
+        self.grants.add_sent_ballot(known.now, known.number, known.terms.term)
         ballot = Ballot(
             self.key,
             self.session,

@@ -40,11 +40,11 @@ class Succession:
 
     # What has happened.
 
-    def note_able(self) -> None:
+    def start_able_time(self) -> None:
         """This member votes, and trusts its list of members."""
         self._able_since = min(self._able_since, self._known.now)
 
-    def note_free(self, *, is_free: bool) -> None:
+    def set_free(self, *, is_free: bool) -> None:
         """Record whether the lease seems to be free; the wait for a bid counts from then."""
         # A leftover keeps fit candidates from winning, so their head start begins only after it.
         if not is_free or (self.fit_candidates_head_start() and self._has_leftovers()):
@@ -52,12 +52,12 @@ class Succession:
         else:
             self._free_since = min(self._free_since, self._known.now)
 
-    def note_given_back(self, holder: str) -> None:
+    def record_give_back(self, holder: str) -> None:
         """A holder has stopped, and has ended its request."""
         self.last_holder = holder
         self.given_back_at = self._known.now
 
-    def note_holder_in(self, vote: Vote) -> None:
+    def update_last_holder(self, vote: Vote) -> None:
         """Remember the holder that a vote names, unless it is known to have stopped since."""
         # The own voter is the one that reports a give-back, so its word is never older than that.
         if vote.holder and (vote.voter == self._known.name or not self._is_outdated(vote)):
@@ -67,7 +67,7 @@ class Succession:
             self.given_back_at = -math.inf
             self._collisions = 0
 
-    def note_unfit_later_holders(self) -> None:
+    def update_later_holders(self) -> None:
         """Remember which of the holders after this member have given up too."""
         if self._later_holders:
             view = self._known.view
@@ -76,12 +76,12 @@ class Succession:
                 name: turns[name] or name in view.unfit for name in view.order if name in turns
             }
 
-    def note_collision(self, rival: str) -> None:
+    def count_collision(self, rival: str) -> None:
         """A rival's request has defeated this member's bid."""
         self._collisions = min(self._collisions + 1, STEPS)
         self._collided_with = rival
 
-    def note_won(self) -> None:
+    def reset_after_win(self) -> None:
         """This member has begun to hold."""
         self.last_holder = ""
         self.given_back_at = -math.inf

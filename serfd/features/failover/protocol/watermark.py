@@ -32,7 +32,7 @@ class Watermark:
     _rejected: tuple[int, int] | None = None
     """A `mark` above the limit with its `since`, until this node's voter has been told."""
 
-    def note_vote(self, vote: Vote) -> None:
+    def adopt_if_higher(self, vote: Vote) -> None:
         """Take over a voter's watermark if it is higher, and can be right."""
         if self.mark < vote.mark <= self.limit:
             self.mark = vote.mark

@@ -34,7 +34,7 @@ class GivingUp:
     """Carries out `give_up_after`: a holder that fails for that long is unfit for `BACKOFF`."""
 
     def __init__(self, agent: PluginAgent, after: float, due: Callable[[], None]) -> None:
-        """`after` is in seconds; 0: never. `due` is called when `note` should be called again."""
+        """`after` is in seconds; 0: never. `due` is called when `update` should be called again."""
         self._agent = agent
         self.after = after
         self.turn = self._next_turn = after
@@ -50,7 +50,7 @@ class GivingUp:
         """Whether this node is unfit because it has given up."""
         return bool(self._agent.reactor.seconds() < self._backoff_until)
 
-    def note(self, *, is_trying: bool, has_succeeded: bool, has_failed: bool) -> bool:
+    def update(self, *, is_trying: bool, has_succeeded: bool, has_failed: bool) -> bool:
         """Record how the holder's work here is going; return whether a backoff begins now."""
         if not self.after:
             return False
@@ -101,7 +101,7 @@ class Fitness:
         requires: Sequence[str],
         give_up_after: float,
     ) -> None:
-        """`changed` is called when `is_fit` may have changed, except by `note_start`."""
+        """`changed` is called when `is_fit` may have changed, except by `update_start_progress`."""
         self._agent = agent
         self._name = name
         self._changed = changed
@@ -145,7 +145,7 @@ class Fitness:
         self._critical_timer.cancel()
         self._problem.set(None)
 
-    def note_start(
+    def update_start_progress(
         self, *, is_held: bool, has_started: bool, has_failed: bool, is_retried: bool
     ) -> None:
         """Record whether this node holds the lease, and how the start of the group is going.
@@ -153,7 +153,7 @@ class Fitness:
         `is_retried` says that it is systemd's retries that fail. They may need longer than any turn
         so far, as while a lock of the last holder expires, and each move would begin them anew.
         """
-        if self.giving_up.note(
+        if self.giving_up.update(
             is_trying=is_held and not has_started, has_succeeded=has_started, has_failed=has_failed
         ):
             self._agent.logger.warning(
@@ -164,7 +164,7 @@ class Fitness:
         if is_retried:
             self.giving_up.lengthen_next_turn()
 
-    def note_health(
+    def make_way_if_critical(
         self, view: View, *, is_held: bool, strangers: Collection[str], may_move: bool
     ) -> None:
         """Without `requires`, act on a holder that is critical while a candidate is healthy.

@@ -522,13 +522,13 @@ class OwnedResource:
             holder.has_failed_start for part in parts for holder in part._holders
         )
         has_started = all(part._has_started() and part._is_working() for part in parts)
-        fitness.note_start(
+        fitness.update_start_progress(
             is_held=lease.is_held,
             has_started=has_started,
             has_failed=has_failed_start or any(part._is_working() is False for part in parts),
             is_retried=any(part._has_fruitless_retries() for part in parts),
         )
-        fitness.note_health(
+        fitness.make_way_if_critical(
             lease.view,
             is_held=lease.is_held,
             strangers=lease.strangers,

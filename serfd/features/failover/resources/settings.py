@@ -83,7 +83,7 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         """Return a new `Owners`, which elects the resource's owner by these settings."""
         common = _common(self)
         # The registry of services must know that some checks may pass only on a resource's holder.
-        agent.registry.note_resource()
+        agent.registry.expect_resources()
         return Owners(
             agent,
             tags=self.tags,

@@ -49,7 +49,7 @@ class Splits:
 
     def has_healed(self, now: float, view: View, heard: Mapping[str, Heard], term: float) -> bool:
         """Look at the last votes of the other voters; return true once after each split."""
-        self._note_failed(now, view.failed)
+        self._remember_failed(now, view.failed)
         # A voter that has failed or left is new when it comes back.
         self._last = {name: last for name, last in self._last.items() if name in view.voters}
         has_rival = False
@@ -71,7 +71,7 @@ class Splits:
         self._is_in_doubt = False
         return True
 
-    def _note_failed(self, now: float, failed: Collection[str]) -> None:
+    def _remember_failed(self, now: float, failed: Collection[str]) -> None:
         for name in sorted(failed):
             self._failed_until.renew(name, now)
 

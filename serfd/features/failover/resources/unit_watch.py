@@ -124,7 +124,7 @@ class UnitWatch:
             else:
                 self._judge_start(now, active, has_ended=has_ended)
         elif active == "failed" and _was_restart_refused(shown):
-            self._note_failure(now)
+            self._record_failure(now)
             self.state = UnitState.GIVEN_UP
         elif active == "failed":
             self.state = UnitState.FAILED
@@ -156,7 +156,7 @@ class UnitWatch:
         """Set the state of a unit that has not come up since a failed or slow start."""
         self.needs_start = self._has_start_failed and active == "failed"
         if has_ended or (active == "failed" and self.state.is_retried):
-            is_lasting = self._note_failure(now)
+            is_lasting = self._record_failure(now)
             self.state = UnitState.CANNOT_START if is_lasting else UnitState.RETRYING
         elif active == "failed":
             self.state = UnitState.FAILED
@@ -169,7 +169,7 @@ class UnitWatch:
         """Set the state of a unit that has had a good start."""
         if has_crashed:
             self._ended_runs_at_crash = self._ended_runs
-            self.state = UnitState.CRASHING if self._note_failure(now) else UnitState.RESTARTING
+            self.state = UnitState.CRASHING if self._record_failure(now) else UnitState.RESTARTING
         elif self.state in (UnitState.FAILED, UnitState.GIVEN_UP):  # somebody has started it
             self._come_up()
         elif is_hanging:  # a restart that hangs is no good run
@@ -178,7 +178,7 @@ class UnitWatch:
             self.state = UnitState.UP
             self._failing_since = math.inf
 
-    def _note_failure(self, now: float) -> bool:
+    def _record_failure(self, now: float) -> bool:
         """Record a failure, and return whether the unit has been failing for `GRACE` seconds."""
         self._failing_since = min(self._failing_since, now)
         self._last_failing_at = now

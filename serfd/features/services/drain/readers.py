@@ -29,7 +29,7 @@ SILENCE_MAX = 2 * asking.TIMEOUT + RENEWAL
 That leaves time for the pause between two repetitions, and for two of them to be lost."""
 SHARED_MAX = 8
 """Shared jobs that fit into one answer. With more, a drain waits for this node even if it fails."""
-REVIEW_INTERVAL = 0.1
+UPDATE_INTERVAL = 0.1
 """Seconds between two checks of how far this node has applied the open drain requests."""
 
 Listener: TypeAlias = Callable[[int, str, Apply | None], object]
@@ -108,9 +108,9 @@ class Readers:
         self._requests: dict[tuple[str, Apply], _Request] = {}
         self._jobs: dict[int, _Job] = {}
         self._numbers = count()
-        self._timer = Timer(self._node.reactor, self._review_all)
+        self._timer = Timer(self._node.reactor, self._update_all_requests)
         self._requests_with_news: dict[_Request, None] = {}
-        self._report_timer = Timer(self._node.reactor, self._review_reported)
+        self._report_timer = Timer(self._node.reactor, self._update_reported_requests)
         self._last_index = _Index(())
 
     # For the plugins' host, and for RPC.
@@ -185,7 +185,7 @@ class Readers:
             request = self._requests[member, apply] = _Request(member, apply, tell)
         request.asked_at = self._node.reactor.seconds()
         request.progress_told = self._progress(request)
-        self._timer.set_within(REVIEW_INTERVAL)
+        self._timer.set_within(UPDATE_INTERVAL)
         return request.progress_told
 
     def stop(self) -> None:
@@ -209,25 +209,25 @@ class Readers:
         # The shorter `READS_ALL` is announced if the tags leave no room for the list.
         self._node.announce_readers((self._trailer_for(services), READS_ALL))
 
-    def _review_all(self) -> None:
+    def _update_all_requests(self) -> None:
         now = self._node.reactor.seconds()
         for key, request in tuple(self._requests.items()):
             # No message says that a drain is over: its member merely stops asking.
             if now - request.asked_at > SILENCE_MAX:
                 self._end_jobs(self._requests.pop(key), request.jobs)
             else:
-                self._review(request)
+                self._tell_progress_if_changed(request)
         if self._requests:
-            self._timer.set_within(REVIEW_INTERVAL)
+            self._timer.set_within(UPDATE_INTERVAL)
 
-    def _review_reported(self) -> None:
+    def _update_reported_requests(self) -> None:
         reported, self._requests_with_news = self._requests_with_news, {}
         for request in reported:
             # The request may have been dropped since the report.
             if self._requests.get((request.member, request.apply)) is request:
-                self._review(request)
+                self._tell_progress_if_changed(request)
 
-    def _review(self, request: _Request) -> None:
+    def _tell_progress_if_changed(self, request: _Request) -> None:
         progress = self._progress(request)
         if progress != request.progress_told:
             request.progress_told = progress

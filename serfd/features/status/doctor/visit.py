@@ -332,7 +332,7 @@ class Visit(Struct, eq=False):
 
     def _echo_heard(self, number: int, sent: _Moment, _: object) -> None:
         self._echoed.add(number)
-        self._note_round_trips(1, since=sent)
+        self._update_round_trip(1, since=sent)
 
     def _probe(self, way: Way) -> None:
         self._send(way, partial(self._heard, self._now()))
@@ -346,7 +346,7 @@ class Visit(Struct, eq=False):
                 self.reaches_us_by_tcp = True
             case Heard.STREAM_ACK | Facts():  # the answer on this node's own connection
                 self.answers_tcp = True
-                self._note_round_trips(2, since=asked)  # TCP's handshake, and the ping
+                self._update_round_trip(2, since=asked)  # TCP's handshake, and the ping
                 if isinstance(what, Facts):
                     self.facts = what
                     self.promised_calls += what.calls_back
@@ -357,7 +357,7 @@ class Visit(Struct, eq=False):
             case str():
                 pass
 
-    def _note_round_trips(self, count: int, *, since: _Moment) -> None:
+    def _update_round_trip(self, count: int, *, since: _Moment) -> None:
         seconds = self._agent.reactor.seconds() - since.monotonic
         self.round_trip = min(self.round_trip, seconds / count)
 
