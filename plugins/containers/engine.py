@@ -372,7 +372,8 @@ async def _check_status(response: StreamedResponse, path: str) -> None:
         why = f"status {response.status} for {path}"
         with suppress(OSError, EngineError):
             why += (
-                ": " + _decoded(await response.read_all(EVENT_MAX), responses.Refusal).message[:200]
+                ": "
+                + _decoded(await response.read_all(EVENT_MAX), responses.ErrorBody).message[:200]
             )
         raise EngineError(why, response.status)
 

@@ -136,7 +136,7 @@ class EventLine(_Json, frozen=True):
     time_nano: int = msgspec.field(default=0, name="timeNano")
 
 
-class Refusal(Struct, frozen=True):
+class ErrorBody(Struct, frozen=True):
     """The body of an error."""
 
     message: str

@@ -40,7 +40,7 @@ from .records import Options
 from .recursors import Recursors
 from .server import Network, Server
 from .this_machine import is_loopback
-from .zone import Rules
+from .zone import NameRules
 
 DOMAIN_SIZE_MAX = 200
 """Characters of a domain. The names of members must fit before it."""
@@ -210,9 +210,9 @@ class Plugin:
 # Settings as the other modules need them.
 
 
-def rules(settings: Plugin.Settings) -> Rules:
+def rules(settings: Plugin.Settings) -> NameRules:
     """Return the rules that decide which names exist."""
-    return Rules(
+    return NameRules(
         tagged=ServiceRule(
             name_tag=settings.service_tag,
             port_tag=settings.port_tag,

@@ -13,12 +13,23 @@ from twisted.internet.defer import Deferred
 
 from serfd.hooks import Agent, Selection, Status
 
-from .messages import IN, MESSAGE_SIZE_MAX, Answer, Code, Kind, Name, Refusal, Request, read, refuse
+from .messages import (
+    IN,
+    MESSAGE_SIZE_MAX,
+    Answer,
+    BadQuery,
+    Code,
+    Kind,
+    Name,
+    Request,
+    read,
+    refuse,
+)
 from .records import ADDRESSES, REFUSED, SERVFAIL, Found, Options, Records
 from .recursion import Recursion
 from .recursors import Recursors
 from .replies import Reply
-from .zone import ALL_MEMBERS, Host, Rules, Zone
+from .zone import ALL_MEMBERS, Host, NameRules, Zone
 
 KEPT_SIZE_MAX = 4 << 20
 """The approximate limit for cached records and answers, in bytes."""
@@ -61,7 +72,7 @@ class Responder:
     """Answers queries. It looks at the members only when they have changed."""
 
     agent: Agent
-    rules: InitVar[Rules]
+    rules: InitVar[NameRules]
     options: InitVar[Options]
     _: KW_ONLY
     is_sorted: bool
@@ -70,7 +81,9 @@ class Responder:
     rng: Random
     recursors: InitVar[Recursors | None] = None
 
-    def __post_init__(self, rules: Rules, options: Options, recursors: Recursors | None) -> None:
+    def __post_init__(
+        self, rules: NameRules, options: Options, recursors: Recursors | None
+    ) -> None:
         self._renewed_at = self._expires_at = 0.0
         alive = self.agent.watch(Selection(statuses=[Status.ALIVE]), self._changed, trusted=False)
         self.agent.on_trust_change(lambda _: self._clear_cache())
@@ -112,7 +125,7 @@ class Responder:
             request = read(query)
             if request is None:
                 return b""
-            if isinstance(request, Refusal):
+            if isinstance(request, BadQuery):
                 self.agent.metrics.count(request.code.name.lower())
                 return refuse(query, *request)
             size = limits.of(request)

@@ -106,14 +106,14 @@ class Request(NamedTuple):
     edns: Edns | None
 
 
-class Refusal(NamedTuple):
+class BadQuery(NamedTuple):
     """A query that is malformed or of an unsupported kind, and the response code for it."""
 
     flags: int
     code: Code
 
 
-def read(data: bytes) -> Request | Refusal | None:
+def read(data: bytes) -> Request | BadQuery | None:
     """Read a query. Return None if it must not be answered: it is too short, or an answer."""
     if len(data) < HEADER.size:
         return None
@@ -121,16 +121,16 @@ def read(data: bytes) -> Request | Refusal | None:
     if flags & Flag.RESPONSE:
         return None
     if flags & Flag.OPCODE:
-        return Refusal(flags, Code.NOTIMP)
+        return BadQuery(flags, Code.NOTIMP)
     if questions != 1 or answers or authorities or additional > ADDITIONAL_MAX:
-        return Refusal(flags, Code.FORMERR)
+        return BadQuery(flags, Code.FORMERR)
     try:
         labels, at = _read_name(data, _QUESTION_AT)
         kind, class_ = _SHORTS.unpack_from(data, at)
         at += _SHORTS.size
         edns = _read_edns(data, at, additional) if additional else None
     except ValueError, IndexError, struct.error:
-        return Refusal(flags, Code.FORMERR)
+        return BadQuery(flags, Code.FORMERR)
     return Request(flags, data[_QUESTION_AT:at], labels, kind, class_, edns)
 
 

@@ -60,7 +60,7 @@ Group: TypeAlias = Sequence[Host] | None
 """What a name stands for: None if it does not exist, empty if it has only names below it."""
 
 
-class Rules(NamedTuple):
+class NameRules(NamedTuple):
     """The settings for names."""
 
     tagged: ServiceRule
@@ -77,7 +77,7 @@ class Zone:
 
     agent: Agent
     alive: Watch
-    rules: Rules
+    rules: NameRules
 
     def __post_init__(self) -> None:
         self._has_logged_name = False

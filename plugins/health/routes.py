@@ -22,7 +22,7 @@ _READING = ("GET", "HEAD")
 _REPORT = re.compile(r"(\S+) (passing|warning|critical)(?: (.*))?", re.DOTALL)
 
 
-class Report(Struct, frozen=True, forbid_unknown_fields=True):
+class HealthReport(Struct, frozen=True, forbid_unknown_fields=True):
     """The body of `PUT /v1/health/NAME`."""
 
     status: Literal["passing", "warning", "critical"] = "passing"
@@ -46,7 +46,7 @@ def answer_request(request: HttpRequest, checks: NodeChecks) -> HttpAnswer | Non
         if not result.has_ttl:
             return problem(409, f"the check {name!r} has no ttl, so serfd runs it itself")
         try:
-            report = msgspec.json.decode(request.body or b"{}", type=Report)
+            report = msgspec.json.decode(request.body or b"{}", type=HealthReport)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             return problem(400, f"the body is not valid: {error}")
         result = checks.report(name, Health[report.status.upper()], report.note)

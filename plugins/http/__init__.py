@@ -50,7 +50,7 @@ from serfd.hooks import (
 from serfd.hooks._bundled import follow_events_for_others
 
 from . import assets, maintenance, registration, resources
-from .access import RIGHTS, Access, Caller, Right, Rules
+from .access import RIGHTS, Access, Caller, HttpAccessRules, Right
 from .check_output import CheckOutput
 from .cluster import Cluster
 from .consul import registration as consul_registration
@@ -289,7 +289,7 @@ class Plugin:
         self._log.publish(kind, {"members": [member_json(member) for member in members], **more})
 
 
-def rules(settings: Plugin.Settings) -> Rules:
+def rules(settings: Plugin.Settings) -> HttpAccessRules:
     """Return the rights of all clients. Raises ConfigError if a user or group does not exist."""
     users = {number: Caller(_user(number), Right.ADMIN) for number in {0, os.geteuid()}}
     groups = {}
@@ -302,7 +302,7 @@ def rules(settings: Plugin.Settings) -> Rules:
                 users[pwd.getpwnam(name).pw_uid] = caller
         except KeyError:
             raise ConfigError(f"users: {name!r} does not exist on this machine") from None
-    return Rules(
+    return HttpAccessRules(
         {
             token.sha256: Caller(name, RIGHTS[token.rights])
             for name, token in settings.tokens.items()

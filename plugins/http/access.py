@@ -54,7 +54,7 @@ class Caller(NamedTuple):
         return bool(self.user) or self.right >= Right.WRITE
 
 
-class Rules(NamedTuple):
+class HttpAccessRules(NamedTuple):
     """The settings for access."""
 
     tokens: Mapping[str, Caller]
@@ -77,7 +77,7 @@ class Rules(NamedTuple):
 class Access:
     """Decides about requests, and keeps the sessions of browsers."""
 
-    def __init__(self, plugin: str, name: str, rules: Rules) -> None:
+    def __init__(self, plugin: str, name: str, rules: HttpAccessRules) -> None:
         """`plugin` is its name in the configuration, `name` that of this node."""
         self._key = f"[plugins.{plugin}]"
         self._rules = rules

@@ -82,7 +82,7 @@ class Generation:
         return True
 
 
-class Change:
+class PackageChange:
     """Builds the generation `new` from the current one, `old`. Get one from `changing`."""
 
     def __init__(self, root: Path, pip: Pip) -> None:
@@ -207,7 +207,7 @@ class Change:
 
 
 @contextmanager
-def changing(root: Path, pip: Pip) -> Iterator[Change]:
+def changing(root: Path, pip: Pip) -> Iterator[PackageChange]:
     """Wait for other changes to end; afterwards delete all generations but the current one."""
     umask = os.umask(0o022)  # the service's user must be able to read everything
     try:
@@ -215,7 +215,7 @@ def changing(root: Path, pip: Pip) -> Iterator[Change]:
         with open(root / "lock", "wb", opener=lambda path, how: os.open(path, how, 0o600)) as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             try:
-                yield Change(root, pip)
+                yield PackageChange(root, pip)
             finally:
                 current = (root / "current").resolve().name
                 for folder in root.iterdir():

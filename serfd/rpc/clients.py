@@ -15,8 +15,8 @@ from serfd.rpc.accounts import Accounts
 from serfd.rpc.auth_throttle import AuthThrottle
 from serfd.rpc.connection_slots import Occupant, choose_evicted, is_full
 from serfd.rpc.messages import PackedMembers
-from serfd.rpc.records import Subscriptions
-from serfd.rpc.rights import Rules
+from serfd.rpc.records import OpenStreams
+from serfd.rpc.rights import RpcAccessRules
 from serfd.system.logs.ring import LogRing
 from serfd.system.waiters import Waiters
 
@@ -26,7 +26,7 @@ LOG_BURST: Final = 16
 """Log lines of one kind about clients that may be written in a burst; then one a second."""
 
 
-class Connection(Occupant, Protocol):
+class ClientConnection(Occupant, Protocol):
     """One client's connection, as the others see it."""
 
     def hang_up(self) -> None:
@@ -51,20 +51,20 @@ class Clients:
 
     def __post_init__(self, logs: LogRing) -> None:
         """`auth` is the key that clients must show, empty if none; `clock` is the reactor."""
-        self.rules = Rules()
+        self.rules = RpcAccessRules()
         self.accounts = Accounts(self.clock)
         self.reload: Callable[[], Deferred[Reloaded]] = lambda: succeed(Reloaded())
         """Reads the configuration again, and never fails. Set by the daemon."""
-        self.connections: dict[Connection, None] = {}
+        self.connections: dict[ClientConnection, None] = {}
         self.throttle = AuthThrottle()
-        self.subscriptions = Subscriptions(logs, self.clock)
+        self.subscriptions = OpenStreams(logs, self.clock)
         self.log_accepted = LimitedLog(log, rate=10.0, burst=50.0)
         self._log_complaint = LimitedLog(log, burst=LOG_BURST)
         self._members: PackedMembers | None = None
         self._members_version = 0
         self._all_gone: Waiters[None] = Waiters()
 
-    def apply(self, rules: Rules) -> None:
+    def apply(self, rules: RpcAccessRules) -> None:
         """Use these rules from now on, also for the clients that are connected."""
         self.rules = rules
         for connection in tuple(self.connections):
@@ -82,7 +82,7 @@ class Clients:
         evicted.cut_off(f"{peer} needs its slot")
         return True
 
-    def forget(self, connection: Connection) -> None:
+    def forget(self, connection: ClientConnection) -> None:
         """Remove a client that is gone or about to be."""
         self.connections.pop(connection, None)
         if not self.connections:

@@ -32,7 +32,7 @@ class Undecodable(SerfdError):
     """The client sent bytes that are not MessagePack, or exceeded a limit."""
 
 
-class Unfinished(Exception):
+class IncompleteObject(Exception):
     """The next object has not arrived completely."""
 
 
@@ -66,7 +66,7 @@ class RequestBuffer:
         Raises Unfinished, or Undecodable, after which the buffer is useless.
         """
         if not self._measure():
-            raise Unfinished
+            raise IncompleteObject
         whole = bytes(self._data[: self._next_value_at])
         del self._data[: self._next_value_at]
         self._next_value_at = self._values_measured = 0

@@ -3,7 +3,7 @@
 import json
 
 from serfd.client.connection import Connection
-from serfd.ctl.commands.top import Follower, page
+from serfd.ctl.commands.top import AgentPoller, page
 from serfd.ctl.service_output import maintenance_of, service_rows, services_of
 from tests.ctl.runs import member_map
 from tests.fake_agent import HELLO, RecordedAgent, reply
@@ -75,7 +75,7 @@ def test_top_shows_them_too_with_the_end_of_a_warning_and_hides_the_tag_of_servi
     answers = HELLO + reply(2) + replies(3, STATS, MEMBERS, INSTANCES, REPORT)
     with RecordedAgent(answers, hangs_up=True) as agent:
         client = Connection(agent.address)
-        follower = Follower(client, interval=0.01)
+        follower = AgentPoller(client, interval=0.01)
         follower.start()
         follower.join(60)
         client.close()

@@ -1,4 +1,4 @@
-"""One machine of the search: the real `Session`, `HolderState` and `Voter`, and a program.
+"""One machine of the search: the real `LeaseSession`, `HolderState` and `Voter`, and a program.
 
 Those classes make all decisions. The node only carries them out, as `Lease` and `Holder` do.
 
@@ -257,11 +257,11 @@ class Node:
         code = self.code
         self.session, self.stage, self.duration = self.session + 1, 1, 0.0
         self.is_ending, self.is_awake = False, True
-        terms = code.Terms(
+        terms = code.LeaseTerms(
             quorum=self.quorum, term=TERM, allowance=ALLOWANCE, start_max=START_MAX,
             memory=code.MARGIN * TERM + ALLOWANCE, members=2 * self.quorum - 1, survey=inf,
         )  # fmt: skip
-        self.lease = code.Session(self.name, KEY, self.session, terms)
+        self.lease = code.LeaseSession(self.name, KEY, self.session, terms)
         self.lease.set_drained(self.now, is_drained=self.is_drained)
         self.holder = code.HolderState(timeout=START_MAX, retry_max=START_MAX)
         self.voter = code.Voter(self.name, self.now - memory)
@@ -317,7 +317,7 @@ class Node:
         is_out = self.is_unwell or self.is_ending
         out = self.failed | self.unwell | ({self.name} if is_out else set())
         order = sorted(self.order, key=lambda name: name in self.unfit)
-        view = self.code.View(
+        view = self.code.VoterView(
             voters=tuple(name for name in NAMES if name not in self.failed),
             order=tuple(name for name in order if name not in out), unfit=self.unfit,
             settled=NAMES, failed=self.failed, is_closed=self.is_ending,

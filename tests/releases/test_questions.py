@@ -31,7 +31,7 @@ RESOURCES = Resources(Mock())._topic._topic
         ),
         (
             RESOURCES, "/resources",
-            resources.Ask("p", "n\udcff", 2.0, 7),
+            resources.ReportsQuestion("p", "n\udcff", 2.0, 7),
             b"\x97\xa1p\xa2n\xff\xcb\x40" + bytes(7) + b"\x07\x00\x00\xc0",
             surveys._Part(1, b"\x90"), b"\x92\x01\xc4\x01\x90",
         ),
@@ -51,4 +51,4 @@ def test_a_topic_keeps_its_bytes(topic, name, question, asked, answer, answered)
 
 def test_a_question_about_resources_may_end_before_its_last_field():
     asked = b"\x96\xa1p\xa1n\xcb\x40" + bytes(7) + b"\x07\x00\x00"
-    assert RESOURCES.question.decode(asked) == resources.Ask("p", "n", 2.0, 7)
+    assert RESOURCES.question.decode(asked) == resources.ReportsQuestion("p", "n", 2.0, 7)

@@ -10,7 +10,7 @@ from serfd.protocol.serf.query_values import QueryParams
 from serfd.rpc import commands
 from serfd.rpc.commands import MEMBERS_PER_ITERATION
 from serfd.rpc.messages import boolean, string
-from serfd.rpc.records import EVENT_FILTERS_MAX, QUERY_END_DELAY, EventFilter
+from serfd.rpc.records import EVENT_FILTERS_MAX, QUERY_END_DELAY, StreamFilter
 from tests.rpc.all_commands import COMMANDS
 from tests.rpc.client import Client
 from tests.rpc.cluster import address_of, agent_of, announce, member, query, stopped_node
@@ -257,12 +257,12 @@ def test_filtering_many_members_lets_others_have_their_turn(connect, cluster, cl
     ],
 )
 def test_a_filter_selects_the_events_of_a_stream(wanted, user, join, query):
-    matches = EventFilter(wanted).matches
+    matches = StreamFilter(wanted).matches
     assert (matches(USER), matches(JOIN), matches(QUERY)) == (user, join, query)
 
 
 def test_a_name_in_a_filter_may_contain_a_colon():
-    assert EventFilter("user:a:b").matches(UserEvent(1, "a:b", b"", coalesce=False))
+    assert StreamFilter("user:a:b").matches(UserEvent(1, "a:b", b"", coalesce=False))
 
 
 @pytest.mark.parametrize(
@@ -271,15 +271,15 @@ def test_a_name_in_a_filter_may_contain_a_colon():
 )
 def test_other_filters_are_refused(wanted):
     with pytest.raises(CommandError, match=r"^Invalid event filter$"):
-        EventFilter(wanted)
+        StreamFilter(wanted)
 
 
 def test_the_number_of_event_filters_is_limited():
     many = ",".join(f"user:e{n}" for n in range(EVENT_FILTERS_MAX))
-    assert EventFilter(many).matches(UserEvent(1, "e255", b"", coalesce=False))
+    assert StreamFilter(many).matches(UserEvent(1, "e255", b"", coalesce=False))
     error = r"^257 event filters: the limit is 256$"
     with pytest.raises(CommandError, match=error):
-        EventFilter(f"{many},user")
+        StreamFilter(f"{many},user")
 
 
 @pytest.mark.parametrize("level", ["trace", "DEBUG", "Info", "warn", "err"])

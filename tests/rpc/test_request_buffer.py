@@ -13,9 +13,9 @@ from serfd.rpc.request_buffer import (
     UNREAD_BEFORE_AUTH_MAX,
     UNREAD_MAX,
     VALUES_MAX,
+    IncompleteObject,
     RequestBuffer,
     Undecodable,
-    Unfinished,
 )
 
 
@@ -23,7 +23,7 @@ def objects_in(buffer):
     while True:
         try:
             yield buffer.take()
-        except Unfinished:
+        except IncompleteObject:
             return
 
 
@@ -64,7 +64,7 @@ def test_every_format_of_a_value_is_measured_exactly(value):
     buffer.unread_max = UNREAD_MAX
     data = msgpack.packb(value)
     buffer.feed(data[:-1])
-    with pytest.raises(Unfinished):
+    with pytest.raises(IncompleteObject):
         buffer.take()
     buffer.feed(data[-1:] + b"\x07")
     assert list(objects_in(buffer)) == [value, 7]
@@ -107,7 +107,7 @@ def test_bytes_that_announce_too_much_are_undecodable_immediately(data, why):
 def test_the_size_limit_is_lower_before_the_client_is_trusted():
     buffer = RequestBuffer()
     buffer.feed(b"\xc6" + (UNREAD_BEFORE_AUTH_MAX - 5).to_bytes(4))
-    with pytest.raises(Unfinished):
+    with pytest.raises(IncompleteObject):
         buffer.take()
     buffer.feed(bytes(UNREAD_BEFORE_AUTH_MAX - 5))
     with pytest.raises(Undecodable, match="more than 65536 bytes"):
@@ -127,7 +127,7 @@ def test_an_object_that_never_ends_costs_only_its_bytes():
     try:
         for piece in (b"\x93" + b"\xc6\0\x0f\0\0", bytes(0xF0000), lists):
             buffer.feed(piece)
-            with pytest.raises(Unfinished):
+            with pytest.raises(IncompleteObject):
                 buffer.take()
         current, peak = tracemalloc.get_traced_memory()
     finally:

@@ -13,7 +13,7 @@ from serfd.features.services.feature import ServicesFeature
 from serfd.hooks import NodeProblem, hookimpl
 from serfd.rpc import connection
 from serfd.rpc.accounts import Account, Accounts, read_account
-from serfd.rpc.rights import KEY_COMMANDS, KEYS_REFUSED, Caller, Right, Rules
+from serfd.rpc.rights import KEY_COMMANDS, KEYS_REFUSED, Right, RpcAccessRules, RpcCaller
 from tests.rpc.all_commands import COMMANDS
 from tests.rpc.client import OK, Client
 from tests.threads import threads_on
@@ -24,7 +24,7 @@ ACCOUNTS = {
     ADA: Account("ada", frozenset({"ops"})),
     STRANGER: Account("www-data"),
 }
-CLOSED = Rules(Right.NONE, {"shop": Right.REGISTER, "@ops": Right.ADMIN})
+CLOSED = RpcAccessRules(Right.NONE, {"shop": Right.REGISTER, "@ops": Right.ADMIN})
 INSTANCE = {"ID": "x", "Table": b'{"name": "web", "port": 9999, "check": {"ttl": "30s"}}'}
 
 
@@ -78,20 +78,20 @@ def test_an_application_registers_and_reports_but_controls_nothing(host, agent):
 @pytest.mark.parametrize(
     ("rules", "caller", "has_auth", "right"),
     [
-        (Rules(), Caller(), False, Right.ADMIN),
-        (Rules(), Caller(uid=ROOT), True, Right.NONE),
-        (CLOSED, Caller(uid=ROOT), True, Right.ADMIN),
-        (CLOSED, Caller(is_local=True), False, Right.NONE),
-        (CLOSED, Caller(uid=ADA, account=ACCOUNTS[ADA]), False, Right.ADMIN),
-        (CLOSED, Caller(uid=SHOP, account=Account("ops")), False, Right.NONE),
-        (CLOSED, Caller(has_certificate=True), False, Right.ADMIN),
-        (CLOSED, Caller(has_certificate=True), True, Right.NONE),
-        (CLOSED, Caller(has_token=True), True, Right.ADMIN),
-        (Rules(Right.READ), Caller(is_local=True), False, Right.READ),
-        (Rules(Right.READ), Caller(), False, Right.NONE),
+        (RpcAccessRules(), RpcCaller(), False, Right.ADMIN),
+        (RpcAccessRules(), RpcCaller(uid=ROOT), True, Right.NONE),
+        (CLOSED, RpcCaller(uid=ROOT), True, Right.ADMIN),
+        (CLOSED, RpcCaller(is_local=True), False, Right.NONE),
+        (CLOSED, RpcCaller(uid=ADA, account=ACCOUNTS[ADA]), False, Right.ADMIN),
+        (CLOSED, RpcCaller(uid=SHOP, account=Account("ops")), False, Right.NONE),
+        (CLOSED, RpcCaller(has_certificate=True), False, Right.ADMIN),
+        (CLOSED, RpcCaller(has_certificate=True), True, Right.NONE),
+        (CLOSED, RpcCaller(has_token=True), True, Right.ADMIN),
+        (RpcAccessRules(Right.READ), RpcCaller(is_local=True), False, Right.READ),
+        (RpcAccessRules(Right.READ), RpcCaller(), False, Right.NONE),
         (
-            Rules(Right.NONE, {"7": Right.WRITE}),
-            Caller(uid=7, account=Account("lp")),
+            RpcAccessRules(Right.NONE, {"7": Right.WRITE}),
+            RpcCaller(uid=7, account=Account("lp")),
             False,
             Right.WRITE,
         ),
@@ -125,13 +125,13 @@ def test_a_lesser_right_does_not_make_guessing_the_token_fast(host):
 def test_new_rules_disconnect_only_those_whose_right_they_lower(host):
     daemon = host()
     root, shop, stranger = map(daemon.client, (ROOT, SHOP, STRANGER))
-    daemon.clients.apply(Rules(Right.NONE, {"www-data": Right.READ}))
+    daemon.clients.apply(RpcAccessRules(Right.NONE, {"www-data": Right.READ}))
     assert [each.hung_up_on for each in (root, shop, stranger)] == [False, True, False]
     assert error_of(stranger, "members") == ""
 
 
 def test_a_user_whose_reload_closes_rpc_still_gets_the_reply(host):
-    daemon = host(Rules())
+    daemon = host(RpcAccessRules())
     client, reload = daemon.client(STRANGER), daemon.clients.reload
     client.protocol.reload = lambda: daemon.clients.apply(CLOSED) or reload()
     assert error_of(client, "reload") == ""
@@ -237,14 +237,14 @@ KEYED = {"encrypt_key": "MDEyMzQ1Njc4OWFiY2RlZg=="}
 )
 def test_the_default_right_of_another_user(settings, address, as_serf, right):
     config = Config(**settings)
-    rules = Rules.of(config, host=address, as_serf=as_serf)
-    caller = Caller(is_local=True, uid=STRANGER, account=ACCOUNTS[STRANGER])
+    rules = RpcAccessRules.of(config, host=address, as_serf=as_serf)
+    caller = RpcCaller(is_local=True, uid=STRANGER, account=ACCOUNTS[STRANGER])
     assert rules.right_of(caller, has_auth=bool(config.rpc_auth)) is right
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0", "::", "10.0.0.7"])
 def test_a_member_with_a_key_takes_no_orders_from_another_host(host, address):
-    daemon = host(Rules.of(Config(**KEYED), host=address))
+    daemon = host(RpcAccessRules.of(Config(**KEYED), host=address))
     event = {"Name": "deploy", "Payload": b"", "Coalesce": False}
     other_host = daemon.client(None, host="10.0.0.9")
     for command, body in ("event", event), ("members", None), ("leave", None):
@@ -257,12 +257,12 @@ def test_a_member_with_a_key_takes_no_orders_from_another_host(host, address):
     [({}, False), (KEYED, True), (KEYED | {"rpc_anonymous": "admin"}, False)],
 )
 def test_rpc_that_the_operator_has_opened_serves_another_host(host, settings, as_serf):
-    daemon = host(Rules.of(Config(**settings), host="0.0.0.0", as_serf=as_serf))
+    daemon = host(RpcAccessRules.of(Config(**settings), host="0.0.0.0", as_serf=as_serf))
     assert error_of(daemon.client(None, host="10.0.0.9"), "reload") == ""
 
 
 def test_serfs_name_keeps_serfs_commands_but_those_on_keys(host, join_n2):
-    client = host(Rules(Right.SERF)).client(STRANGER)
+    client = host(RpcAccessRules(Right.SERF)).client(STRANGER)
     assert error_of(client, "monitor", {"LogLevel": "ERR"}) == ""
     assert error_of(client, "list-keys").startswith("Permission denied")
     assert error_of(client, "reload").startswith("Permission denied")
@@ -273,7 +273,7 @@ def test_serfs_name_keeps_serfs_commands_but_those_on_keys(host, join_n2):
 @pytest.mark.parametrize("command", sorted(KEY_COMMANDS))
 @pytest.mark.parametrize("uid", [STRANGER, None])
 def test_open_rpc_gives_no_command_on_keys(host, command, uid):
-    client = host(Rules()).client(uid)
+    client = host(RpcAccessRules()).client(uid)
     body = None if command == "list-keys" else {"Key": KEYED["encrypt_key"]}
     assert error_of(client, command, body) == KEYS_REFUSED
     assert error_of(client, "reload") == ""
@@ -282,11 +282,11 @@ def test_open_rpc_gives_no_command_on_keys(host, command, uid):
 @pytest.mark.parametrize(
     ("rules", "caller"),
     [
-        (Rules(), Caller(uid=ROOT)),
-        (Rules(), Caller(has_token=True)),
-        (Rules(), Caller(has_certificate=True)),
-        (Rules(), Caller(has_socket=True, uid=STRANGER)),
-        (CLOSED, Caller(uid=ADA, account=ACCOUNTS[ADA])),
+        (RpcAccessRules(), RpcCaller(uid=ROOT)),
+        (RpcAccessRules(), RpcCaller(has_token=True)),
+        (RpcAccessRules(), RpcCaller(has_certificate=True)),
+        (RpcAccessRules(), RpcCaller(has_socket=True, uid=STRANGER)),
+        (CLOSED, RpcCaller(uid=ADA, account=ACCOUNTS[ADA])),
     ],
 )
 def test_an_admin_that_is_known_may_use_the_keys(rules, caller):
@@ -296,25 +296,25 @@ def test_an_admin_that_is_known_may_use_the_keys(rules, caller):
 def test_a_new_client_authority_gives_nothing_to_a_client_that_has_connected_without_one(host):
     daemon = host()
     stranger, shop = map(daemon.client, (STRANGER, SHOP))
-    daemon.clients.apply(Rules(needs_certificate=True))
+    daemon.clients.apply(RpcAccessRules(needs_certificate=True))
     assert error_of(stranger, "members").startswith("Permission denied")
     assert shop.hung_up_on
 
 
 def test_capped_rules_lower_rights_and_raise_none():
-    shop = Caller(is_local=True, uid=SHOP, account=ACCOUNTS[SHOP])
-    opened = Rules().capped_by(CLOSED)
-    assert opened.right_of(Caller(), has_auth=False) is Right.NONE
+    shop = RpcCaller(is_local=True, uid=SHOP, account=ACCOUNTS[SHOP])
+    opened = RpcAccessRules().capped_by(CLOSED)
+    assert opened.right_of(RpcCaller(), has_auth=False) is Right.NONE
     assert opened.right_of(shop, has_auth=False) is Right.REGISTER
-    lowered = Rules(Right.READ).capped_by(opened)
-    opened_again = Rules().capped_by(lowered)
+    lowered = RpcAccessRules(Right.READ).capped_by(opened)
+    opened_again = RpcAccessRules().capped_by(lowered)
     assert opened_again.right_of(shop, has_auth=False) is Right.READ
-    assert len(Rules().capped_by(Rules().capped_by(opened_again)).ceilings) == 3
+    assert len(RpcAccessRules().capped_by(RpcAccessRules().capped_by(opened_again)).ceilings) == 3
 
 
 @pytest.mark.parametrize("wanted", ["", "*", "user", "user:rotate", "member-join,query:ask"])
 def test_a_user_of_a_member_with_a_key_streams_no_payloads(host, wanted):
-    client = host(Rules(Right.STATUS)).client(STRANGER)
+    client = host(RpcAccessRules(Right.STATUS)).client(STRANGER)
     assert "www-data lacks the right 'read'" in error_of(client, "stream", {"Type": wanted})
     assert error_of(client, "stream", {"Type": "member-update"}) == ""
 
@@ -338,7 +338,7 @@ def test_nor_does_it_see_an_error_that_quotes_one(host, cluster, right, sees_it)
         for number in range(4):
             cluster.user_event(f"rotate{number}", "hunter2")
         cluster.run(5)
-    client = host(Rules(right)).client(STRANGER)
+    client = host(RpcAccessRules(right)).client(STRANGER)
     for command in ("problems", "cluster-status", "plugins", "history"):
         replies = client.ask(command, {} if command == "history" else None)
         cluster.run(5)
@@ -349,6 +349,6 @@ def test_nor_does_it_see_an_error_that_quotes_one(host, cluster, right, sees_it)
 
 
 def test_a_slow_directory_server_delays_no_client_whose_name_does_not_matter(host):
-    daemon = host(Rules(Right.WRITE))
+    daemon = host(RpcAccessRules(Right.WRITE))
     daemon.clients.accounts = SimpleNamespace(look_up=lambda uid: Deferred())
     assert error_of(daemon.client(STRANGER), "members") == ""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from serfd.agent.outages.expected_service import Record
+from serfd.agent.outages.expected_service import ServiceRecord
 from serfd.agent.outages.outage import UNMET
 from serfd.agent.outages.outages import Outages
 from serfd.agent.outages.records_file import RecordsFile
@@ -97,7 +97,7 @@ class Expectations:
     def _report(self) -> None:
         """List a problem for each unmet expectation, and store the services' records."""
         problems = []
-        records: Mapping[str, Record] = {}
+        records: Mapping[str, ServiceRecord] = {}
         verdict = self._outages.verdict() if self._outages.expected else None
         if verdict is not None:
             # Only vanished services need this problem: every member can see for itself that one

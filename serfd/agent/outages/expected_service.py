@@ -22,7 +22,7 @@ NAMED_MAX = 5
 """The most members that a shortage names; it counts the others."""
 
 
-class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
+class ServiceRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a node has to remember of one expected service."""
 
     expected: int = 0
@@ -39,7 +39,7 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
     lost: dict[str, int] = {}
     """By member, how many instances it had before it lost one that no longer counts as present."""
 
-    def shifted(self, seconds: float) -> Record:
+    def shifted(self, seconds: float) -> ServiceRecord:
         """Return the record for a clock that is so many seconds ahead."""
         gaps = {name: replace(gap, since=gap.since + seconds) for name, gap in self.gaps.items()}
         down_at = None if self.down_at is None else self.down_at + seconds
@@ -47,21 +47,21 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def judged(
-    record: Record,
+    record: ServiceRecord,
     census: Census,
     broken: Collection[Outage],
     *,
     expected: int,
     now: float,
     starts_until: float,
-) -> Record:
+) -> ServiceRecord:
     """Return the record after a look at the service, with `is_down` as the verdict.
 
     `broken` are the outages of its instances. Until `starts_until`, it may not have started yet.
     """
     # A service that serves starts afresh: only where it runs is remembered.
     if census.healthy:
-        return Record(expected=expected, last=_first_remembered(census.healthy))
+        return ServiceRecord(expected=expected, last=_first_remembered(census.healthy))
     last = record.last
     # With web = 3, draining all three instances is planned. If one is drained and two vanish, it is
     # not. Nor is it if the last healthy one was on a member without planned work.
@@ -71,7 +71,7 @@ def judged(
     # members in `last`, or by changing the expected number to one that the planned work covers.
     stays_down = record.is_down and record.expected == expected
     if is_planned and (not stays_down or (last and census.taken_out.issuperset(last))):
-        return Record(expected=expected, last=last)
+        return ServiceRecord(expected=expected, last=last)
     # The grace is fixed at the first look that finds the service neither serving nor excused.
     down_at = record.down_at
     if down_at is None:
@@ -81,7 +81,7 @@ def judged(
     if is_down := record.is_down or is_due:
         # The members with broken instances must then be taken out too, to end the outage.
         last = _first_remembered({*last, *(outage.member for outage in broken)})
-    return Record(expected=expected, last=last, down_at=down_at, is_down=is_down)
+    return ServiceRecord(expected=expected, last=last, down_at=down_at, is_down=is_down)
 
 
 def shortage(

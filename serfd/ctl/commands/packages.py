@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from serfd.base import installation
 from serfd.base.errors import EXIT_DROP_INS, DropInsRefused
-from serfd.ctl.added_packages import Change, Generation, changing
+from serfd.ctl.added_packages import Generation, PackageChange, changing
 from serfd.ctl.commands.init import CONFIG_DIR, DROP_IN_DIR, STATE_DIR
 from serfd.ctl.invocation import CommandFailure, Misuse
 from serfd.ctl.pip import Pip
@@ -104,7 +104,7 @@ def _differences(old: Generation, new: Generation) -> str:
     return "".join(lines) or "No version has changed.\n"
 
 
-def _activate_unless_worse(change: Change) -> str:
+def _activate_unless_worse(change: PackageChange) -> str:
     """Switch to the new packages, unless the configuration passes `--check` better without them.
 
     Return the check's output if serfd cannot start with either generation. Raises CommandFailure.

@@ -68,7 +68,7 @@ def top(given: Parsed) -> str:
             "For scripts: serfctl status -format json, serfctl members -watch."
         )
     client = connect(given, "")
-    follower = Follower(client)
+    follower = AgentPoller(client)
     follower.start()
     keyboard = sys.stdin.fileno()
     before = termios.tcgetattr(keyboard)
@@ -97,7 +97,7 @@ def _forbid_suspending(keyboard: int) -> None:
     termios.tcsetattr(keyboard, termios.TCSANOW, mode)
 
 
-def _show(follower: Follower, keyboard: int) -> None:
+def _show(follower: AgentPoller, keyboard: int) -> None:
     """Draw until q is pressed. Raises the follower's error if it has one."""
     coloured = wants_colour()
     first = 0
@@ -133,7 +133,7 @@ def _show(follower: Follower, keyboard: int) -> None:
         raise follower.error
 
 
-class View(NamedTuple):
+class LastAnswer(NamedTuple):
     """What the agent last answered."""
 
     state: Sequence[tuple[str, str]]
@@ -144,12 +144,12 @@ class View(NamedTuple):
     """The latest changes of members, a line for each, the newest last."""
 
 
-class Follower(Thread):
+class AgentPoller(Thread):
     """Asks the agent again and again; `view` is replaced by each answer."""
 
     def __init__(self, client: Connection, interval: float = INTERVAL) -> None:
         super().__init__(daemon=True)
-        self.view: View | None = None
+        self.view: LastAnswer | None = None
         self.answered = monotonic()
         """When `view` was replaced, or this object created."""
         self.error: Exception | None = None
@@ -210,7 +210,7 @@ class Follower(Thread):
     def _publish(self, state: Sequence[tuple[str, str]]) -> None:
         place = [heading for heading, _ in state].index("Members:") + 1
         rows = [*state[:place], *self._owners, *state[place:]]
-        self.view = View(rows, self._members, list(self._changes))
+        self.view = LastAnswer(rows, self._members, list(self._changes))
         self.answered = monotonic()
 
 
@@ -293,7 +293,7 @@ def _wrapped(state: Sequence[tuple[str, str]], width: int) -> list[tuple[str, st
 
 
 def page(
-    view: View | None, *, width: int, height: int, first: int, silence: float, coloured: bool
+    view: LastAnswer | None, *, width: int, height: int, first: int, silence: float, coloured: bool
 ) -> str:
     """Return at most `height` lines of at most `width` characters, without a final newline.
 

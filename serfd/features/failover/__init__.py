@@ -33,7 +33,7 @@ Words:
     fresh       a vote on a ballot of the last half term
     to bid      to request a lease that seems free
     lease       the right to run the resource for one *term* after a ballot that a quorum granted.
-                The term is the setting `lease`; `Terms` are all the settings of a lease.
+                The term is the setting `lease`; `LeaseTerms` are all the settings of a lease.
     session     one lease object, from its plugin's start until that stops or replaces it
     holder      the member that has the lease. The class `Holder` exists on every member.
     standby     a member that waits while another one holds. Now and then it asks all voters, in a

@@ -9,7 +9,7 @@ import msgspec
 from serfd.rpc.commands import (
     Body,
     RpcCommand,
-    Session,
+    RpcSession,
 )
 from serfd.rpc.messages import (
     I64,
@@ -30,7 +30,7 @@ def commands(resources: "Callable[[], Resources]") -> Mapping[str, RpcCommand]:
     }
 
 
-async def list_resources(resources: "Callable[[], Resources]", session: Session) -> Body:
+async def list_resources(resources: "Callable[[], Resources]", session: RpcSession) -> Body:
     """List the cluster's resources, such as virtual IPs, and which member holds each."""
     found = await resources().survey()
     listed = msgspec.to_builtins(found.resources)
@@ -38,7 +38,7 @@ async def list_resources(resources: "Callable[[], Resources]", session: Session)
 
 
 async def move_resource(
-    resources: "Callable[[], Resources]", session: Session, name: str, to: str, nanoseconds: int
+    resources: "Callable[[], Resources]", session: RpcSession, name: str, to: str, nanoseconds: int
 ) -> Body:
     """Hand a resource over to a member, and wait until that member has started it."""
     options = {"timeout": nanoseconds / 1e9} if nanoseconds else {}

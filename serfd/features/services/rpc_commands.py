@@ -14,7 +14,7 @@ from serfd.base.problems import printable
 from serfd.features.services.registry import Registry
 from serfd.rpc.commands import (
     RpcCommand,
-    Session,
+    RpcSession,
     argument_errors,
 )
 from serfd.rpc.messages import (
@@ -68,7 +68,7 @@ def commands(registry: Registry) -> Mapping[str, RpcCommand]:
     }
 
 
-async def register(registry: Registry, session: Session, instance: str, table: bytes) -> None:
+async def register(registry: Registry, session: RpcSession, instance: str, table: bytes) -> None:
     """Register a service instance with the settings in `table`.
 
     `table` is JSON, because the settings nest deeper than an RPC request may.
@@ -77,12 +77,12 @@ async def register(registry: Registry, session: Session, instance: str, table: b
         await registry.register(instance, msgspec.json.decode(table, type=dict))
 
 
-async def deregister(registry: Registry, session: Session, instance: str) -> None:
+async def deregister(registry: Registry, session: RpcSession, instance: str) -> None:
     """Remove a registered instance."""
     await registry.deregister(instance)
 
 
-def report(registry: Registry, session: Session, check: str, status: str, note: str) -> None:
+def report(registry: Registry, session: RpcSession, check: str, status: str, note: str) -> None:
     """Set the status of a health check that has a `ttl`, and so relies on such reports."""
     with argument_errors():
         registry.report(check, status, note)
@@ -90,7 +90,7 @@ def report(registry: Registry, session: Session, check: str, status: str, note: 
 
 async def maintenance(
     registry: Registry,
-    session: Session,
+    session: RpcSession,
     instance: str,
     enable: bool,  # noqa: FBT001 -- a row's field
     reason: str,
@@ -107,14 +107,14 @@ async def maintenance(
 
 
 async def maintenance_until_restart(
-    registry: Registry, session: Session, instance: str, reason: str, by: str
+    registry: Registry, session: RpcSession, instance: str, reason: str, by: str
 ) -> None:
     """Put an instance or the node into maintenance until serfd restarts and the checks pass."""
     await withdraw(registry, LASTING, session, instance, reason, until_restart=True, claimed=by)
 
 
 async def withdraw(
-    registry: Registry, until_gone: bool, session: Session, instance: str, reason: str,  # noqa: FBT001 -- a row's fields
+    registry: Registry, until_gone: bool, session: RpcSession, instance: str, reason: str,  # noqa: FBT001 -- a row's fields
     until_restart: bool, claimed: str,  # noqa: FBT001
 ) -> None:  # fmt: skip
     """Begin maintenance; with `until_gone`, it ends when the instance is removed or replaced."""
@@ -130,7 +130,7 @@ async def withdraw(
         )
 
 
-async def local_author(session: Session, claimed: str, *, until_restart: bool) -> str:
+async def local_author(session: RpcSession, claimed: str, *, until_restart: bool) -> str:
     """Return who begins a maintenance on this node, such as `ada on n1`; empty if unknown.
 
     It is also empty for root's withdrawal until the restart, which is shown as a shutdown's.

@@ -26,7 +26,7 @@ from serfd.protocol.serf.choices import why_refused
 from serfd.rpc.commands import (
     Body,
     RpcCommand,
-    Session,
+    RpcSession,
     first_join,
 )
 from serfd.rpc.messages import (
@@ -102,7 +102,7 @@ async def problems(
     registry: Registry,
     resources: Callable[[], HeldResources],
     changed_files: ChangedFiles,
-    session: Session,
+    session: RpcSession,
 ) -> Body:
     """List what is wrong with this node now, and what is in maintenance there."""
     file_notes = await changed_files.notes()
@@ -127,7 +127,7 @@ async def problems(
     return body
 
 
-async def cluster_status(overview: Overview, session: Session) -> Body:
+async def cluster_status(overview: Overview, session: RpcSession) -> Body:
     """List what is wrong with all members, what is in maintenance, and the deploys under way."""
     status = msgspec.to_builtins(await overview.read())
     if not session.sees_payloads:
@@ -139,12 +139,12 @@ def _with_reminders(reminders: Sequence[Reminder]) -> dict[str, object]:
     return {"Reminders": msgspec.to_builtins(reminders)} if reminders else {}
 
 
-async def deploys(overview: Overview, session: Session) -> Body:
+async def deploys(overview: Overview, session: RpcSession) -> Body:
     """List the version that each member has of each service, and the last deploys."""
     return {"Deploys": msgspec.to_builtins(await overview.read_deploys())}
 
 
-def deliveries(session: Session, plugin: str, nanoseconds: int = 0) -> Body:
+def deliveries(session: RpcSession, plugin: str, nanoseconds: int = 0) -> Body:
     """List the events of one plugin, or briefly those of all; and all that have ended lately."""
     since = _seconds_since(nanoseconds)
     host = session.agent.plugin_host
@@ -157,7 +157,7 @@ def deliveries(session: Session, plugin: str, nanoseconds: int = 0) -> Body:
 
 
 async def cluster_deliveries(
-    delivery_survey: DeliverySurvey, session: Session, plugin: str, nanoseconds: int
+    delivery_survey: DeliverySurvey, session: RpcSession, plugin: str, nanoseconds: int
 ) -> Body:
     """List the unfinished events of all members, and those that have ended lately."""
     listing = await delivery_survey.read(plugin, _seconds_since(nanoseconds))
@@ -177,7 +177,7 @@ def _echo(nanoseconds: int) -> dict[str, object]:
 
 async def event_and_wait(
     event_survey: EventSurvey,
-    session: Session,
+    session: RpcSession,
     name: str,
     payload: bytes,
     coalesce: bool,  # noqa: FBT001 - a request's fields are passed in their order
@@ -199,7 +199,7 @@ async def event_and_wait(
 
 async def event_outcome(
     event_survey: EventSurvey,
-    session: Session,
+    session: RpcSession,
     name: str,
     payload: bytes,
     is_any_payload: bool,  # noqa: FBT001 - a request's fields are passed in their order
@@ -228,7 +228,7 @@ async def event_outcome(
 
 async def _follow(
     event_survey: EventSurvey,
-    session: Session,
+    session: RpcSession,
     name: str,
     plugin: str,
     nanoseconds: int,
@@ -256,7 +256,7 @@ async def _follow(
 
 async def chosen_members(
     event_survey: EventSurvey,
-    session: Session,
+    session: RpcSession,
     envelope: str,
     with_older: bool,  # noqa: FBT001 -- a row's field
 ) -> Body:
@@ -272,7 +272,7 @@ async def chosen_members(
 
 async def change_delivery(
     action: str,
-    session: Session,
+    session: RpcSession,
     plugin: str,
     wanted: str,
     force: bool,  # noqa: FBT001 - a request's fields are passed in their order
@@ -283,14 +283,14 @@ async def change_delivery(
     return dict(await _deliveries_of(session, plugin).change(action, wanted, author, force=force))
 
 
-def _deliveries_of(session: Session, plugin: str) -> Any:
+def _deliveries_of(session: RpcSession, plugin: str) -> Any:
     commands = session.agent.plugin_host.deliveries_commands(plugin) if plugin else []
     if not commands:
         raise CommandError(f"no plugin is named {shown(plugin)}; serfctl plugins lists them")
     return commands[0]
 
 
-def doctor(examine: _Examine, session: Session, member: str) -> None:
+def doctor(examine: _Examine, session: RpcSession, member: str) -> None:
     """Test this node's network, and stream the progress and the diagnosis to the client."""
     records = session.records.open_query(session.seq)
 

@@ -31,7 +31,7 @@ from serfd.system.logs import setup as logs
 from serfd.system.logs.formats import LINE_SIZE_MAX, details_of, message_of
 from serfd.system.logs.ring import Listener, LogRing
 from serfd.system.net.busy_threads import warn_of_busy_threads
-from serfd.system.net.ports import Bound, Place, PortOpener
+from serfd.system.net.ports import Bound, BoundPlace, PortOpener
 from serfd.system.net.reactor import install
 from serfd.system.storage import queued_output
 from serfd.system.subprocesses.oom_rank import rank_ahead_of_parent
@@ -179,7 +179,7 @@ class _Borrower(PortOpener):
         self._link = link
         self._ports = ports
 
-    def _bind(self, key: str, place: Place) -> Bound:
+    def _bind(self, key: str, place: BoundPlace) -> Bound:
         # The daemon binds the socket and sends its descriptor over `ports`. `give_back` closes the
         # daemon's copy.
         give_back = self._link.server.host.lend_socket(key, place)

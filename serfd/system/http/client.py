@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Protocol
 lazy from ssl import SSLContext
 
 from serfd.protocol.effects import Address
-from serfd.system.http.exchange import Exchange, Url, encode_request, merged, tls_context
+from serfd.system.http.exchange import HttpExchange, Url, encode_request, merged, tls_context
 
 RETRY_AFTER_MAX = 300.0
 """Seconds: the longest pause that a receiver can ask for."""
@@ -95,7 +95,7 @@ class HttpPost:
         headers = merged(host, self._headers, headers)
         # Only the status counts, so the body is not awaited: if reading it failed, a receiver that
         # has accepted the post would get it again.
-        exchange = Exchange(encode_request("POST", self._path, headers, body), body_max=0)
+        exchange = HttpExchange(encode_request("POST", self._path, headers, body), body_max=0)
         try:
             connection.connect()
             self._has_connected = True

@@ -91,7 +91,7 @@ def encode_request(method: str, target: str, headers: Mapping[str, str], body: b
         raise ValueError("the method or a header is not valid in HTTP") from None
 
 
-class Exchange(ResponseReader):
+class HttpExchange(ResponseReader):
     """One request on a connection of its own, and the reader of its response."""
 
     def __init__(self, request: bytes, *, body_max: int) -> None:

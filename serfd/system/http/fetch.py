@@ -1,7 +1,7 @@
 """`fetch`: makes an HTTP request on the reactor, with redirects.
 
 No thread waits for the server, since a few hanging ones would fill a pool and delay all requests.
-An `Exchange` has the bytes of one request and parses its response, without doing any I/O.
+An `HttpExchange` has the bytes of one request and parses its response, without doing any I/O.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -15,7 +15,7 @@ lazy from ssl import SSLContext
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 
-from serfd.system.http.exchange import Exchange, Url, encode_request, merged
+from serfd.system.http.exchange import HttpExchange, Url, encode_request, merged
 from serfd.system.http.response import BadResponse, Response
 from serfd.system.net.dial import AnyStream, connected
 
@@ -38,9 +38,9 @@ class Request:
     server_name: str = ""
     """The name that the server's certificate must have; empty: the URL's host."""
 
-    def exchange(self) -> Exchange:
+    def exchange(self) -> HttpExchange:
         """Return a new exchange. Raises ValueError if the method or a header is invalid."""
-        return Exchange(self._encoded, body_max=0 if self.method == "HEAD" else BODY_MAX)
+        return HttpExchange(self._encoded, body_max=0 if self.method == "HEAD" else BODY_MAX)
 
     @cached_property
     def _encoded(self) -> bytes:
@@ -108,7 +108,7 @@ async def fetch(
 async def _send(
     reactor: Any,
     request: Request,
-    exchange: Exchange,
+    exchange: HttpExchange,
     tls: "SSLContext | None",
     discard_until: float,
 ) -> Response:

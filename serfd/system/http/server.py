@@ -194,7 +194,7 @@ def pages(by_path: Mapping[str, Page]) -> Handler:
     return answer
 
 
-class Phase(Enum):
+class HttpPhase(Enum):
     """What a connection is doing."""
 
     READING = 1
@@ -219,7 +219,7 @@ class HttpConnection(Protocol):
         self.source = source
         self._server = server
         self._clock = server.clock
-        self._phase = Phase.READING
+        self._phase = HttpPhase.READING
         self._buffer = b""
         self._head: Head | None = None
         """The head of the request whose body is still to come."""
@@ -246,12 +246,12 @@ class HttpConnection(Protocol):
     @property
     def is_silent(self) -> bool:
         """Whether no handler or stream is at work, so that the client should send or read."""
-        return self._phase is not Phase.ANSWERING
+        return self._phase is not HttpPhase.ANSWERING
 
     @property
     def _is_spare(self) -> bool:
         """Whether the connection only stays open for a further request."""
-        return self._phase is Phase.READING and self._is_idle
+        return self._phase is HttpPhase.READING and self._is_idle
 
     def abort(self) -> None:
         """Close immediately, without sending the data that still waits."""
@@ -272,7 +272,7 @@ class HttpConnection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """End the work on the answer, which is no longer needed."""
-        self._phase = Phase.CLOSED
+        self._phase = HttpPhase.CLOSED
         self._server.connections.pop(self, None)
         self._drop_body()
         self._set_alarm(None)
@@ -280,10 +280,10 @@ class HttpConnection(Protocol):
 
     def dataReceived(self, data: bytes) -> None:
         """Buffer the data, and answer if it completes a request."""
-        if self._phase is Phase.CLOSED:
+        if self._phase is HttpPhase.CLOSED:
             return
         self._buffer += data
-        if self._phase is Phase.READING:
+        if self._phase is HttpPhase.READING:
             self._read()
         elif len(self._buffer) > HEAD_MAX + self._server.limits.body:
             self.abort()
@@ -297,9 +297,9 @@ class HttpConnection(Protocol):
         self._is_full = False
         self._late = self.unsent = 0
         self._mark_most_recently_active()
-        if self._phase is Phase.ANSWERED:
+        if self._phase is HttpPhase.ANSWERED:
             self._go_on()
-        elif self._phase is Phase.SENDING and self._body:  # it has none once it is cut off
+        elif self._phase is HttpPhase.SENDING and self._body:  # it has none once it is cut off
             self._write_pieces()
 
     def stopProducing(self) -> None:
@@ -309,7 +309,7 @@ class HttpConnection(Protocol):
 
     def write(self, data: bytes) -> None:
         """Send a part of the answer. A client that reads too slowly is disconnected instead."""
-        if self._phase is not Phase.ANSWERING:
+        if self._phase is not HttpPhase.ANSWERING:
             return
         if self._is_full:
             self._late += len(data)
@@ -320,7 +320,7 @@ class HttpConnection(Protocol):
 
     def close(self) -> None:
         """End the answer."""
-        if self._phase is Phase.ANSWERING:
+        if self._phase is HttpPhase.ANSWERING:
             self._hang_up(CLOSE_TIME_MAX)
             self._end_work()
 
@@ -337,7 +337,7 @@ class HttpConnection(Protocol):
         try:
             request = self._next_request()
         except BadRequest as error:
-            self._phase = Phase.ANSWERING
+            self._phase = HttpPhase.ANSWERING
             self._send(problem(error.status, str(error)), None)
             return
         if request is None:
@@ -345,7 +345,7 @@ class HttpConnection(Protocol):
                 self._is_idle = False
                 self._set_alarm(REQUEST_TIME_MAX)
             return
-        self._phase = Phase.ANSWERING
+        self._phase = HttpPhase.ANSWERING
         head, self._head = self._head, None
         assert head is not None
         try:
@@ -404,7 +404,7 @@ class HttpConnection(Protocol):
         )
 
     def _failed(self, head: Head, failure: Failure) -> None:
-        is_answering = self._phase is Phase.ANSWERING
+        is_answering = self._phase is HttpPhase.ANSWERING
         if is_answering or not failure.check(CancelledError):
             self._server.log_failure(head.target, failure)
         if is_answering:
@@ -413,7 +413,7 @@ class HttpConnection(Protocol):
     def _send(self, answer: HttpAnswer, head: Head | None) -> None:
         """Send the answer; without a `head`, the request was invalid, and the connection ends."""
         self._gone = None
-        if self._phase is not Phase.ANSWERING:
+        if self._phase is not HttpPhase.ANSWERING:
             return
         is_persistent = head is not None and head.is_persistent and answer.stream is None
         has_body = head is None or (head.method != "HEAD" and allows_body(answer.code))
@@ -440,7 +440,7 @@ class HttpConnection(Protocol):
 
     def _send_long(self, body: bytes) -> None:
         """Send a body in pieces as the client reads, since a transport copies all that it gets."""
-        self._phase = Phase.SENDING
+        self._phase = HttpPhase.SENDING
         self._body = body
         self._written = 0
         self._write_pieces()
@@ -456,7 +456,7 @@ class HttpConnection(Protocol):
         while self._written < len(self._body) and not self._is_full:
             self.transport.write(self._body[self._written : self._written + PIECE])
             self._written += PIECE
-        if self._phase is Phase.SENDING and self._written >= len(self._body):
+        if self._phase is HttpPhase.SENDING and self._written >= len(self._body):
             self._drop_body()
             self._sent(IDLE_TIME_MAX)
 
@@ -481,19 +481,19 @@ class HttpConnection(Protocol):
         self._mark_most_recently_active()
         self._is_idle = True
         self._set_alarm(IDLE_TIME_MAX)
-        self._phase = Phase.ANSWERED if self._is_full or self._buffer else Phase.READING
-        if self._phase is Phase.ANSWERED and not self._is_full:
+        self._phase = HttpPhase.ANSWERED if self._is_full or self._buffer else HttpPhase.READING
+        if self._phase is HttpPhase.ANSWERED and not self._is_full:
             self._clock.callLater(0, self._go_on)
 
     def _go_on(self) -> None:
         """Read requests that the client has sent in the meantime."""
-        if self._phase is Phase.ANSWERED and not self._is_full:
-            self._phase = Phase.READING
+        if self._phase is HttpPhase.ANSWERED and not self._is_full:
+            self._phase = HttpPhase.READING
             if self._buffer:
                 self.dataReceived(b"")
 
     def _hang_up(self, close_time_max: float) -> None:
-        self._phase = Phase.CLOSED
+        self._phase = HttpPhase.CLOSED
         self._buffer = b""
         self._set_alarm(close_time_max)
         self.transport.unregisterProducer()

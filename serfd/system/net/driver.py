@@ -232,7 +232,7 @@ class Driver:
 
         return self.run(remember_answered, *args, **kwargs)
 
-    # From the sockets (`serfd.system.net.transport.Listener`).
+    # From the sockets (`serfd.system.net.transport.TransportListener`).
 
     def packet_received(self, data: bytes, source: Address) -> None:
         """A datagram has arrived."""

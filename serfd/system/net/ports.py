@@ -67,7 +67,7 @@ class Opener(Protocol):
         """Close the sockets that closed ports have kept and no other port has taken over."""
 
 
-class Place(NamedTuple):
+class BoundPlace(NamedTuple):
     """The place to which a socket is bound."""
 
     kind: socket.SocketKind
@@ -79,7 +79,7 @@ class Place(NamedTuple):
     group: str = ""
     is_unix: bool = False
 
-    def excludes(self, other: Place) -> bool:
+    def excludes(self, other: BoundPlace) -> bool:
         """Whether no socket can be bound to `other` because of one that is bound to this."""
         # Two sockets with one port count as conflicting on any hosts. Without a port, as for unix
         # sockets, the host or path decides.
@@ -112,7 +112,7 @@ class PortOpener:
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self._kept_sockets: dict[Place, Bound] = {}
+        self._kept_sockets: dict[BoundPlace, Bound] = {}
 
     def listen(
         self, key: str, where: str, factory: IProtocolFactory, *, mode: int, group: str
@@ -120,12 +120,12 @@ class PortOpener:
         """Accept connections at `HOST:PORT` or `unix:PATH`. Raises ConfigError."""
         path = unix_path(where)
         if path is not None:
-            place = Place(socket.SOCK_STREAM, path, mode=mode, group=group, is_unix=True)
+            place = BoundPlace(socket.SOCK_STREAM, path, mode=mode, group=group, is_unix=True)
             bound = self.take(key, place)
             served = UnixPort(bound.socket.dup(), factory, self._reactor, keeps_file=True)
             served.startListening()
         else:
-            place = Place(socket.SOCK_STREAM, *resolve_address(key, where, default_port=0))
+            place = BoundPlace(socket.SOCK_STREAM, *resolve_address(key, where, default_port=0))
             bound = self.take(key, place)
             own = bound.socket
             served = self._reactor.adoptStreamPort(own.fileno(), own.family, factory)
@@ -133,7 +133,7 @@ class PortOpener:
 
     def listen_udp(self, key: str, where: str, received: Received) -> OpenPort:
         """Receive datagrams at `HOST:PORT`. Raises ConfigError."""
-        place = Place(socket.SOCK_DGRAM, *resolve_address(key, where, default_port=0))
+        place = BoundPlace(socket.SOCK_DGRAM, *resolve_address(key, where, default_port=0))
         bound = self.take(key, place)
         own = bound.socket.dup()
         if place.host in (ANYWHERE, "::"):
@@ -146,12 +146,12 @@ class PortOpener:
         while self._kept_sockets:
             self._kept_sockets.popitem()[1].close()
 
-    def keep(self, place: Place, bound: Bound) -> None:
+    def keep(self, place: BoundPlace, bound: Bound) -> None:
         """Keep a socket for the next port at its place."""
         # `ChildCaller` uses this and `take` for sockets that it lends to a plugin's own process.
         self._kept_sockets[place] = bound
 
-    def take(self, key: str, place: Place) -> Bound:
+    def take(self, key: str, place: BoundPlace) -> Bound:
         """Return the unused socket at a place, or a new one; close one that is in the way."""
         found = self._kept_sockets.pop(place, None)
         for other in list(self._kept_sockets):
@@ -159,7 +159,7 @@ class PortOpener:
                 self._kept_sockets.pop(other).close()
         return found or self._bind(key, place)
 
-    def _bind(self, key: str, place: Place) -> Bound:
+    def _bind(self, key: str, place: BoundPlace) -> Bound:
         kind, host, port, mode, group, is_unix = place
         if is_unix:
             return Bound(bind_unix(host, mode=mode, group=group, key=key, group_key=key))
@@ -170,9 +170,9 @@ class PortOpener:
 class _Port:
     """An open port."""
 
-    _kept_sockets: dict[Place, Bound]
+    _kept_sockets: dict[BoundPlace, Bound]
     """Gets the socket if the port keeps it."""
-    _place: Place
+    _place: BoundPlace
     _bound: Bound
     _served: Any
     """Twisted's port."""

@@ -1,6 +1,6 @@
 """Twisted's protocols for gossip over UDP and TCP.
 
-They only move bytes between the sockets and a `Listener`, which is the driver.
+They only move bytes between the sockets and a `TransportListener`, which is the driver.
 """
 
 import os
@@ -31,7 +31,7 @@ DATAGRAMS_PER_TURN = 64
 """Datagrams that a port reads before other ports and timers have their turn."""
 
 
-class Listener(Protocol):
+class TransportListener(Protocol):
     """What the protocols report to: `serfd.system.net.driver.Driver`."""
 
     def packet_received(self, data: bytes, source: Address) -> None:
@@ -93,7 +93,7 @@ class UdpPort(udp.Port):
 class PacketProtocol(DatagramProtocol):
     """Receives gossip's datagrams."""
 
-    def __init__(self, listener: Listener) -> None:
+    def __init__(self, listener: TransportListener) -> None:
         self._listener = listener
 
     def datagramReceived(self, datagram: bytes, addr: tuple[str, int]) -> None:
@@ -105,7 +105,7 @@ class StreamProtocol(StreamBase):
 
     transport: Connection
 
-    def __init__(self, listener: Listener, stream: StreamId | None = None) -> None:
+    def __init__(self, listener: TransportListener, stream: StreamId | None = None) -> None:
         """`stream` is its number if this node opens it; a peer's stream gets one when accepted."""
         self._listener = listener
         self._stream = stream
@@ -156,7 +156,7 @@ class AcceptFactory(Factory):
 
     noisy = False
 
-    def __init__(self, listener: Listener) -> None:
+    def __init__(self, listener: TransportListener) -> None:
         self._listener = listener
 
     def buildProtocol(self, addr: IAddress | None) -> StreamProtocol:

@@ -27,7 +27,7 @@ _streams: list[TextIOWrapper] = []
 """Keeps the streams open when a plugin replaces them with its own wrappers of their `buffer`."""
 
 
-class Losses(NamedTuple):
+class LossListeners(NamedTuple):
     """Who is told of dropped lines."""
 
     soon: Callable[..., object] = call
@@ -57,7 +57,7 @@ class OutputQueue:
         self._thread: threading.Thread | None = None
         self.write: Callable[[bytes], object] = self._enqueue
         """Takes bytes for the descriptor."""
-        self.losses = Losses()
+        self.losses = LossListeners()
 
     def finish(self) -> None:
         """Wait briefly for the queue, and then do without the thread, which Python's exit halts.
@@ -269,7 +269,7 @@ def is_half_full(descriptor: int) -> bool:
     return queue is not None and queue._size >= QUEUE_MAX // 2
 
 
-def report_to(losses: Losses) -> None:
+def report_to(losses: LossListeners) -> None:
     """Report the lines that stdout and stderr drop from now on."""
     for queue in _queues.values():
         queue.losses = losses

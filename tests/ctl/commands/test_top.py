@@ -12,7 +12,7 @@ import pytest
 
 from serfd.client.connection import Connection
 from serfd.client.errors import ConnectionClosed
-from serfd.ctl.commands.top import CHANGES_KEPT, Follower, View, page, urgency
+from serfd.ctl.commands.top import CHANGES_KEPT, AgentPoller, LastAnswer, page, urgency
 from tests.ctl.runs import member_map, started
 from tests.fake_agent import HELLO, RecordedAgent, reply
 
@@ -23,7 +23,7 @@ LIMIT = 60
 
 def shown(members=(), changes=(), *, width=80, height=24, first=0, silence=0, coloured=False):
     state = [("Agent:", "n1 at 10.0.0.1:1"), ("State:", "healthy"), ("Members:", "many")]
-    view = View(state, members, changes)
+    view = LastAnswer(state, members, changes)
     text = page(view, width=width, height=height, first=first, silence=silence, coloured=coloured)
     return text.split("\n")
 
@@ -154,7 +154,7 @@ def test_the_members_are_requested_again_only_after_a_change(monkeypatch):
     ]  # fmt: skip
     with RecordedAgent(b"".join(answers), hangs_up=True) as agent:
         client = Connection(agent.address)
-        follower = Follower(client, interval=0.05)
+        follower = AgentPoller(client, interval=0.05)
         follower.start()
         follower.join(LIMIT)
         client.close()
@@ -173,7 +173,7 @@ def test_the_state_includes_the_owners_if_the_agent_knows_them():
     answers = [HELLO, reply(2), reply(3, "", figures), reply(4, "", {"Members": []})]
     with RecordedAgent(b"".join(answers) + reply(5, "", listed), hangs_up=True) as agent:
         client = Connection(agent.address)
-        follower = Follower(client, interval=0)
+        follower = AgentPoller(client, interval=0)
         follower.start()
         follower.join(LIMIT)
         client.close()
@@ -185,7 +185,7 @@ def test_the_state_includes_the_health_tag_and_what_was_dropped():
     answers = HELLO + reply(2) + reply(3, "", figures) + reply(4, "", {"Members": []})
     with RecordedAgent(answers, when=(b"stop", reply(5))) as agent:
         client = Connection(agent.address)
-        follower = Follower(client, interval=LIMIT)
+        follower = AgentPoller(client, interval=LIMIT)
         follower.start()
         wait_for(lambda: follower.view)
         follower.stop()

@@ -4,7 +4,7 @@ import pytest
 
 from serfd.config.settings import Config
 from serfd.daemon.advice.open_access import open_access, unknown_rpc_users
-from serfd.rpc.rights import Rules
+from serfd.rpc.rights import RpcAccessRules
 
 CLOSED = {"rpc_anonymous": "none"}
 WRITABLE = {"anonymous": "write"}
@@ -29,7 +29,7 @@ WRITABLE = {"anonymous": "write"}
 )
 def test_what_is_open_to_every_user_gets_a_warning(settings, cause):
     config = Config(**{"encrypt_key": "MDEyMzQ1Njc4OWFiY2RlZg==", **settings})
-    rules = Rules.of(config, host=None if config.rpc_socket else "127.0.0.1")
+    rules = RpcAccessRules.of(config, host=None if config.rpc_socket else "127.0.0.1")
     found = list(open_access(config, rules))
     assert [(it.severity, cause in it.cause) for it in found] == [("warning", True)] * bool(cause)
 

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from serfd.features.failover.protocol.state import LeaseState
-from serfd.features.failover.protocol.terms import Phase, Terms, View, Work
+from serfd.features.failover.protocol.terms import LeaseTerms, Phase, VoterView, Work
 from serfd.protocol.extensions.leases.voter import Voter
 from serfd.protocol.wire.ballots import decode_vote
 
@@ -22,7 +22,7 @@ class World:
 
     def __init__(self, seed=1, quorum=2, start=0.0):
         self.rng, self.now, self.agenda, self.order = Random(seed), 0.0, [], count()
-        self.terms = Terms(quorum, term=4, allowance=3, start_max=start, memory=7.2, members=3)
+        self.terms = LeaseTerms(quorum, term=4, allowance=3, start_max=start, memory=7.2, members=3)
         self.stop = self.terms.allowance
         self.states = {name: LeaseState(name, b"k", n, self.terms) for n, name in enumerate(NAMES)}
         self.tables = {name: Voter(name, -100) for name in NAMES}
@@ -49,7 +49,7 @@ class World:
         """These members are candidates, and each takes itself for the only one."""
         for name, state in self.states.items():
             order = (name,) if name in names else ()
-            state.known.view = View(tuple(NAMES), order, NAMES)._replace(**view)
+            state.known.view = VoterView(tuple(NAMES), order, NAMES)._replace(**view)
             self.step(name)
 
     def step(self, name):
@@ -211,7 +211,7 @@ def test_without_a_quorum_nobody_waits_for_a_silent_member_that_has_said_it_take
     world.want("c")
     world.run(20)
     world.cut = {(one, other) for one in NAMES for other in NAMES if "b" in (one, other)}
-    world.states["b"].known.view = View(tuple(NAMES), ("a", "b"), NAMES, failed=("c",))
+    world.states["b"].known.view = VoterView(tuple(NAMES), ("a", "b"), NAMES, failed=("c",))
     world.is_split = True
     assert world.run(20) == ["b", "c"]
 
@@ -287,7 +287,9 @@ def test_at_a_clusters_start_a_better_candidate_gets_its_time_when_the_last_vote
 @pytest.mark.parametrize(("is_reserved", "running"), [(True, ["c"]), (False, [])])
 def test_the_last_candidate_bids_at_once_only_if_it_replaces_its_own_lease(is_reserved, running):
     world = World()
-    world.states["c"].known.view = View(tuple(NAMES), tuple(NAMES), NAMES, is_reserved=is_reserved)
+    world.states["c"].known.view = VoterView(
+        tuple(NAMES), tuple(NAMES), NAMES, is_reserved=is_reserved
+    )
     world.step("c")
     assert world.run(0.1) == running
 
@@ -298,7 +300,7 @@ def test_a_holder_is_not_confirmed_while_a_member_that_has_replaced_it_holds():
     world.run(5)
     assert world.states["a"].is_confirmed(0)
     world.is_split = True
-    world.states["b"].known.view = View(tuple(NAMES), ("b",), NAMES, failed=("a",))
+    world.states["b"].known.view = VoterView(tuple(NAMES), ("b",), NAMES, failed=("a",))
     world.step("b")
     assert world.run(5) == ["a", "b"]
     assert not world.states["a"].is_confirmed(0)

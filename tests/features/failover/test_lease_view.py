@@ -4,9 +4,9 @@ import pytest
 
 from serfd.events import Trust
 from serfd.features.failover.election.lease_view import NodePosition, lease_view
-from serfd.features.failover.protocol.terms import View
+from serfd.features.failover.protocol.terms import VoterView
 
-VIEW = View(voters=("n1", "n2", "n3"), order=("n1", "n3", "n2"), settled={"n1", "n2"})
+VIEW = VoterView(voters=("n1", "n2", "n3"), order=("n1", "n3", "n2"), settled={"n1", "n2"})
 USUAL = NodePosition("n1", Trust.TRUSTED, quorum=2)
 
 

@@ -8,7 +8,7 @@ from twisted.internet.task import Clock, deferLater
 
 from plugins import owner
 from serfd.agent.asking import INTERVAL, pack, unpack
-from serfd.features.failover.operations.reports import Report
+from serfd.features.failover.operations.reports import ResourceReport
 from serfd.features.failover.resources.fitness import GivingUp
 from serfd.features.failover.resources.unit_watch import UnitState
 from serfd.hooks import OwnedResource, ProcessResult, ResourceSettings, Status
@@ -273,7 +273,7 @@ def test_the_warning_ends_if_the_resource_works_where_new_tags_have_moved_it(hos
 
 
 def test_the_report_of_an_older_holder_says_that_the_resource_works():
-    assert unpack(pack(["owner", "db", b"key", "held", "n2"]), Report).is_working
+    assert unpack(pack(["owner", "db", b"key", "held", "n2"]), ResourceReport).is_working
 
 
 def test_a_start_is_repeated_ever_less_often_after_systemd_has_given_up(hosts):

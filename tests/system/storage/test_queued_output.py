@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from serfd.system.storage.queued_output import QUEUE_MAX, Losses, OutputQueue
+from serfd.system.storage.queued_output import QUEUE_MAX, LossListeners, OutputQueue
 from serfd.system.storage.wait_budget import SHARE_MAX, WAIT_MAX, WaitBudget
 from tests.end_to_end.processes import until
 from tests.redirections import READY, python
@@ -105,7 +105,7 @@ def stuck():
 def test_a_stuck_reader_costs_one_gap_of_whole_lines_which_are_counted(stuck):
     reader, writer = stuck
     queue, dropped, resumed, read = OutputQueue(writer.fileno()), [], [], bytearray()
-    queue.losses = Losses(dropped=dropped.append, resumed=resumed.append)
+    queue.losses = LossListeners(dropped=dropped.append, resumed=resumed.append)
     lines = [b"%999d\n" % number for number in range(QUEUE_MAX // 1000 + 50)]
     for line in [*lines, b"short\n"]:
         queue.write(line)
@@ -153,7 +153,7 @@ def test_a_process_ends_although_nobody_reads(stuck):
 def test_lines_for_a_full_disk_are_counted():
     with open("/dev/full", "wb") as full:
         queue, dropped = OutputQueue(full.fileno()), []
-        queue.losses = Losses(dropped=dropped.append)
+        queue.losses = LossListeners(dropped=dropped.append)
         queue.write(b"one\ntwo\n")
         assert until("they are counted", lambda: dropped) == [2]
 

@@ -19,7 +19,7 @@ from serfd.features.failover.election.newcomers import Newcomers
 from serfd.features.failover.election.rendezvous import Rank, rank
 from serfd.features.failover.election.rules import ElectionRules
 from serfd.features.failover.election.voter_index import VoterIndex
-from serfd.features.failover.protocol.terms import View
+from serfd.features.failover.protocol.terms import VoterView
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
 VOTERS = 5
@@ -131,7 +131,7 @@ class Candidates:
 
     def view(
         self, key: str, *, is_fit: bool, last_owner: str, chosen: str = "", is_held: bool = False
-    ) -> View:
+    ) -> VoterView:
         """Return the voters and candidates for a key.
 
         The arguments are what only this node knows.
@@ -178,7 +178,7 @@ class Candidates:
         )
         # Unless a witness has failed, the view gets the index's own set, which is updated in place.
         failed = [name for name, status in index.witnesses.items() if status is Status.FAILED]
-        return View(
+        return VoterView(
             voters=tuple(sorted(voters)),
             order=tuple(reversed(worst_first)),
             settled=self._newcomers.settled_among(candidates),

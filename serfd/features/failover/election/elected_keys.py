@@ -16,7 +16,7 @@ from serfd.events import UNFIT
 from serfd.features.failover.election.rendezvous import hash_of
 from serfd.features.failover.election.rules import ElectionRules
 from serfd.features.failover.election.voter_index import DRAINED
-from serfd.features.failover.operations.reports import HELD, RELEASED, Report
+from serfd.features.failover.operations.reports import HELD, RELEASED, ResourceReport
 from serfd.features.failover.operations.resources import Order
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
@@ -78,7 +78,7 @@ class ElectedKeys:
         tags = self.unfit_tags()
         for name, key in self._keys.items():
             is_mine = key.owner == agent.name
-            report = Report(
+            report = ResourceReport(
                 agent.plugin,
                 name,
                 self._scope,

@@ -1,4 +1,4 @@
-"""Completes the `View` that a lease gets with what only this node knows about itself.
+"""Completes the `VoterView` that a lease gets with what only this node knows about itself.
 
 `Candidates` builds a view from the member list, so it is much the same on all members. But that
 list does not say whether this node can trust it, is booting, or has given up starting the resource.
@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from serfd.agent.view.may_act import may_take_lease
 from serfd.events import Trust
-from serfd.features.failover.protocol.terms import View
+from serfd.features.failover.protocol.terms import VoterView
 
 
 class NodePosition(NamedTuple):
@@ -42,7 +42,9 @@ class NodePosition(NamedTuple):
         return self.acts_alone or self.trust is not Trust.JOINING
 
 
-def lease_view(view: View, own: NodePosition, *, has_given_up: bool, lacks_unfit_tag: bool) -> View:
+def lease_view(
+    view: VoterView, own: NodePosition, *, has_given_up: bool, lacks_unfit_tag: bool
+) -> VoterView:
     """Return the candidates' view of one key, completed by what only this node knows.
 
     Args:

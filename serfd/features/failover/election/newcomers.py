@@ -13,7 +13,7 @@ import math
 from msgspec import Struct
 
 from serfd.events import MemberEvent, MemberEventKind
-from serfd.features.failover.protocol.terms import Terms
+from serfd.features.failover.protocol.terms import LeaseTerms
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
 MEETING = 2.0
@@ -24,7 +24,7 @@ class Newcomers(Struct, eq=False):
     """Remembers when other members joined, and when this node met them; on the reactor's clock."""
 
     _agent: PluginAgent
-    _terms: Terms
+    _terms: LeaseTerms
     _joined_at: dict[str, float] = {}
     """Without the members that were there from the start."""
     _awaits_others: bool = False

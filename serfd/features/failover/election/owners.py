@@ -301,7 +301,7 @@ class Owners:
         resource that this one follows, or is empty. For a follower, the caller tells the lease who
         votes and who may hold.
 
-        `is_ranked` only enters the hash by which the voters compare their settings. `Terms`
+        `is_ranked` only enters the hash by which the voters compare their settings. `LeaseTerms`
         describes the last three arguments.
         """
         # Changing the rules for all keys is safe, because these `Owners` serve only this resource.

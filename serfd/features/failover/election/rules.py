@@ -8,7 +8,7 @@ from typing import NamedTuple
 from serfd.agent.view.selection import Selection
 from serfd.features.failover.leases.lease_problems import settings_digest
 from serfd.features.failover.protocol.grants import MARGIN
-from serfd.features.failover.protocol.terms import Terms
+from serfd.features.failover.protocol.terms import LeaseTerms
 from serfd.protocol.serf.patterns import matcher
 
 HEALTH = "health"
@@ -21,7 +21,7 @@ TERM_MAX = 3600.0
 class ElectionRules(NamedTuple):
     """Who may own the keys of one `Owners`, and on which terms. `Owners` describes the settings."""
 
-    terms: Terms
+    terms: LeaseTerms
     """What all its leases have in common; `terms_for` completes this for one lease."""
     tags: Mapping[str, str]
     has_tags: Selection
@@ -51,7 +51,7 @@ class ElectionRules(NamedTuple):
         """
         return ascii((sorted(self.tags.items()), list(self.prefer)))
 
-    def terms_for(self, start_max: float) -> Terms:
+    def terms_for(self, start_max: float) -> LeaseTerms:
         """Return the terms for a resource whose start may take `start_max` seconds."""
         terms = self.terms
         # Voters exchange a digest of these settings, to notice that theirs differ. Other releases
@@ -75,7 +75,7 @@ class ElectionRules(NamedTuple):
 
 def common_terms(
     quorum: int | str, lease: float, allowance: float, settle: float, *, is_sticky: bool
-) -> Terms:
+) -> LeaseTerms:
     """Return `ElectionRules.terms` for these arguments of `Owners`. Raises ValueError."""
     if settle < 0:
         raise ValueError(f"settle is {settle:g}, expected 0 or more seconds")
@@ -84,7 +84,7 @@ def common_terms(
     members = _voter_count(quorum)
     memory = MARGIN * lease + allowance
     start_max = 0.0  # `terms_for` fills it in
-    return Terms(size, lease, allowance, start_max, memory, members, is_sticky, settle=settle)
+    return LeaseTerms(size, lease, allowance, start_max, memory, members, is_sticky, settle=settle)
 
 
 def quorum_size(quorum: int | str) -> int:

@@ -20,8 +20,8 @@ _VOTING = (Status.ALIVE, Status.LEAVING, Status.FAILED)
 class VoterIndex:
     """Follows the member list. Call `catch_up` before reading the groups, and never change them.
 
-    The groups are updated in place: a `View` shares `unwell` and `failed`, so that a lease sees a
-    change before it gets its next view.
+    The groups are updated in place: a `VoterView` shares `unwell` and `failed`, so that a lease
+    sees a change before it gets its next view.
     """
 
     def __init__(

@@ -1,7 +1,8 @@
 """`Lease`: what plugins and the rest of this package use of one lease.
 
-The methods of `Lease` pass an input to the `Session`, which decides, and then let the `LeaseDriver`
-take a step. In each step the driver calls back, and the lease tells its users what has changed.
+The methods of `Lease` pass an input to the `LeaseSession`, which decides, and then let the
+`LeaseDriver` take a step. In each step the driver calls back, and the lease tells its users what
+has changed.
 """
 
 import math
@@ -15,9 +16,9 @@ from serfd.features.failover.leases.lease_driver import LeaseDriver
 from serfd.features.failover.leases.lease_problems import subject_of
 from serfd.features.failover.leases.lease_status import LeaseStatus
 from serfd.features.failover.operations.resources import Order
-from serfd.features.failover.protocol.knowledge import Heard
-from serfd.features.failover.protocol.session import Change, Session
-from serfd.features.failover.protocol.terms import Phase, Terms, View
+from serfd.features.failover.protocol.knowledge import ReceivedVote
+from serfd.features.failover.protocol.session import LeaseChange, LeaseSession
+from serfd.features.failover.protocol.terms import LeaseTerms, Phase, VoterView
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.protocol.wire.ballots import Role
 
@@ -34,7 +35,7 @@ class Lease:
         agent: PluginAgent,
         name: str,
         scope: str,
-        terms: Terms,
+        terms: LeaseTerms,
         changed: Callable[[], object],
         moved: Callable[[], object] = lambda: None,
         witnesses: Collection[str] = (),
@@ -53,7 +54,7 @@ class Lease:
         # both would hold (leases.md §2).
         key = sha256(ascii((agent.plugin, name, scope)).encode()).digest()[:8]
         number = agent.random.getrandbits(48)
-        self._session = Session(agent.name, key, number, terms, witnesses)
+        self._session = LeaseSession(agent.name, key, number, terms, witnesses)
         self._state = self._session.state
         self._known = self._session.state.known
         self._status = LeaseStatus(agent, name, self._session)
@@ -231,17 +232,17 @@ class Lease:
     # For `OwnedResource`.
 
     @property
-    def view(self) -> View:
+    def view(self) -> VoterView:
         """The lease's voters, and the candidates for holding it in their present order."""
         return self._known.view
 
     @property
-    def terms(self) -> Terms:
+    def terms(self) -> LeaseTerms:
         """The lease's settings in effect, such as its quorum and duration."""
         return self._known.terms
 
     @property
-    def heard(self) -> Mapping[str, Heard]:
+    def heard(self) -> Mapping[str, ReceivedVote]:
         """The last vote of each other voter, however old."""
         known = self._known
         others = (name for name in known.view.voters if name != known.name)
@@ -254,7 +255,7 @@ class Lease:
         return [name for name, answer in heard.items() if answer.vote.role is Role.STRANGER]
 
     def await_restart(self) -> None:
-        """Have the voters reserve the lease for `Terms.restart_wait` seconds, for a restart."""
+        """Have the voters reserve the lease for a restart: `LeaseTerms.restart_wait` seconds."""
         self._session.await_restart(self._now())
         self._driver.step()
 
@@ -327,7 +328,7 @@ class Lease:
         """Whether this node is drained and should set `unfit-KEY` for unreachable candidates."""
         return self._session.overrides.wants_unfit_tag()
 
-    def update_members(self, view: View, *, excluded: str = "") -> None:
+    def update_members(self, view: VoterView, *, excluded: str = "") -> None:
         """Set the lease's voters and candidates; `excluded` says why this node is no candidate."""
         self._status.facts.excluded = excluded
         now = self._now()
@@ -387,10 +388,10 @@ class Lease:
             self._last_reported = reported
             self._moved()
 
-    def _tell_users(self, change: Change) -> None:
+    def _tell_users(self, change: LeaseChange) -> None:
         state = self._state
         log = self._agent.logger
-        if change is Change.LOST:
+        if change is LeaseChange.LOST:
             log.warning("%s: the other candidates have not renewed the lease", self._name)
             self._agent.metrics.count("leases_lost")
         # A reservation ends when the new lease holds or gives way: n2 must not wait for the old.

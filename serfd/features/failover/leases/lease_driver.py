@@ -1,4 +1,4 @@
-"""`LeaseDriver`: runs a `Session` on a plugin's clock, and carries its ballots and votes.
+"""`LeaseDriver`: runs a `LeaseSession` on a plugin's clock, and carries its ballots and votes.
 
 An input from `Lease`, a vote or the timer causes a step. A full step makes the transitions that are
 due, tells the lease's users, and sends ballots. While the holder only renews its lease, `Routine`
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from serfd.features.failover.leases.lateness import Lateness, Workload
 from serfd.features.failover.leases.lease_status import LeaseStatus
 from serfd.features.failover.protocol.routine import Routine
-from serfd.features.failover.protocol.session import Session
+from serfd.features.failover.protocol.session import LeaseSession
 from serfd.features.failover.protocol.terms import RENEWALS, Phase
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.protocol.wire.ballots import Ballot, Vote
@@ -37,7 +37,7 @@ class LeaseDriver:
     """
 
     agent: PluginAgent
-    session: Session
+    session: LeaseSession
     """Makes the decisions."""
     status: LeaseStatus
     """Is updated after each run of full steps."""

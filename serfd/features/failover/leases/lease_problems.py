@@ -13,7 +13,7 @@ from serfd.base.problems import NodeProblem, ProblemSet
 from serfd.base.text import cut
 from serfd.events import health_in
 from serfd.features.failover.leases.circumstances import Circumstances
-from serfd.features.failover.protocol.session import Session
+from serfd.features.failover.protocol.session import LeaseSession
 from serfd.features.failover.protocol.state import LeaseState
 from serfd.features.failover.protocol.terms import Phase
 from serfd.plugin_host.api.plugin_agent import PluginAgent
@@ -66,7 +66,7 @@ class LeaseProblems:
     """Keeps the problems of one resource up to date, and logs each when it appears."""
 
     def __init__(
-        self, agent: PluginAgent, name: str, session: Session, facts: Circumstances
+        self, agent: PluginAgent, name: str, session: LeaseSession, facts: Circumstances
     ) -> None:
         self._agent = agent
         self._subject = subject_of(agent, name)

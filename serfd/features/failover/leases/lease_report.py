@@ -9,20 +9,26 @@ from dataclasses import InitVar, dataclass
 
 from serfd.base.problems import printable
 from serfd.features.failover.leases.circumstances import Circumstances
-from serfd.features.failover.operations.reports import HELD, RELEASED, RELEASING, TAKING, Report
+from serfd.features.failover.operations.reports import (
+    HELD,
+    RELEASED,
+    RELEASING,
+    TAKING,
+    ResourceReport,
+)
 from serfd.features.failover.operations.resources import Order
-from serfd.features.failover.protocol.session import Session
-from serfd.features.failover.protocol.terms import Phase, View, Work
+from serfd.features.failover.protocol.session import LeaseSession
+from serfd.features.failover.protocol.terms import Phase, VoterView, Work
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
 
 @dataclass(eq=False, repr=False)
 class LeaseReport:
-    """Builds the `Report` of one lease, and passes it to the daemon whenever it has changed."""
+    """Builds the `ResourceReport` of one lease, and passes each change to the daemon."""
 
     agent: InitVar[PluginAgent]
     _name: str
-    _session: Session
+    _session: LeaseSession
     _facts: Circumstances
 
     def __post_init__(self, agent: PluginAgent) -> None:
@@ -32,7 +38,7 @@ class LeaseReport:
         self._overrides = self._session.overrides
         self._known = self._session.state.known
         self._unsubscribe: Callable[[], None] | None = None
-        self._last_report: Report | None = None
+        self._last_report: ResourceReport | None = None
         self._holder = ""
         self._held_since: float | None = None
         """None if this node did not see the holder begin."""
@@ -73,7 +79,7 @@ class LeaseReport:
         # is sticky, so that a holder keeps it.
         returns = is_moved and first != known.name and not known.terms.is_sticky
         kept_at = self._explains_keeping_at() if is_holding else math.inf
-        report = Report(
+        report = ResourceReport(
             self._plugin,
             self._name,
             self._state.key,
@@ -125,7 +131,7 @@ class LeaseReport:
         recent = self._facts.asked_at - self._known.terms.term / 2
         return tuple(name for name in voters if name in heard and heard[name].asked_at >= recent)
 
-    def _why_unmovable_here(self, members: View) -> str:
+    def _why_unmovable_here(self, members: VoterView) -> str:
         """Return why the resource cannot be moved to this node; empty if it can."""
         me = self._known.name
         if self._facts.leader:
@@ -148,7 +154,7 @@ class LeaseReport:
             return f"{me} does not trust its list of members: see serfctl status there"
         return ""
 
-    def _is_last_resort(self, members: View) -> bool:
+    def _is_last_resort(self, members: VoterView) -> bool:
         """Whether this node could take the resource, but should only if no other member can."""
         me = self._known.name
         is_candidate = me in self._known.view.order and members.may_begin and not members.is_closed

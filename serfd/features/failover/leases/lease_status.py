@@ -6,14 +6,14 @@ from serfd.base.problems import NodeProblem
 from serfd.features.failover.leases.circumstances import Circumstances
 from serfd.features.failover.leases.lease_problems import LeaseProblems
 from serfd.features.failover.leases.lease_report import LeaseReport
-from serfd.features.failover.protocol.session import Session
+from serfd.features.failover.protocol.session import LeaseSession
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 
 
 class LeaseStatus:
     """Collects what the operator should know, and publishes it in `update`. It decides nothing."""
 
-    def __init__(self, agent: PluginAgent, name: str, session: Session) -> None:
+    def __init__(self, agent: PluginAgent, name: str, session: LeaseSession) -> None:
         self.facts = Circumstances()
         self.problems = LeaseProblems(agent, name, session, self.facts)
         """The lease's entries in `serfctl status`."""

@@ -1,8 +1,8 @@
 """Shows operators who holds each resource, and passes their moves and drains to the leases.
 
 The leases run in plugins, and send their `reports` to `Resources` in the
-daemon. `Downtime` lists the outage of a resource that runs nowhere, and `Failures` a warning about
-one that has failed here. `Removals` cleans up after a resource that is gone.
+daemon. `Downtime` lists the outage of a resource that runs nowhere, and `ResourceFailures` a
+warning about one that has failed here. `Removals` cleans up after a resource that is gone.
 
 Words:
 

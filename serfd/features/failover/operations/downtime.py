@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from serfd.base.problems import NodeProblem, ProblemSet, printable
 from serfd.events import Status
-from serfd.features.failover.operations.questions import Ask, Survey
-from serfd.features.failover.operations.reports import HELD, RELEASED, Report
+from serfd.features.failover.operations.questions import ReportsQuestion, Survey
+from serfd.features.failover.operations.reports import HELD, RELEASED, ResourceReport
 from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer
 lazy from serfd.agent.agent import Agent
@@ -40,10 +40,10 @@ class Down(NamedTuple):
     voters that it could not reach may have had a holder all the time."""
 
 
-class Facts(NamedTuple):
+class ResourceFacts(NamedTuple):
     """What this node sees of one resource at one moment."""
 
-    report: Report | None = None
+    report: ResourceReport | None = None
     """The report of its own lease; None while it has none, as during a reload."""
     reported: str = ""
     """The kind of the outage that the lease or the holder reports itself; empty if none does."""
@@ -53,7 +53,7 @@ class Facts(NamedTuple):
     """Whether another member has the lease, or enough voters are alive to have granted it."""
 
 
-def next_down(down: Down | None, facts: Facts, now: float) -> Down | None:
+def next_down(down: Down | None, facts: ResourceFacts, now: float) -> Down | None:
     """Return what is known of a resource after a look at it; None if it is not down."""
     report = facts.report
     if report is None:  # the lease is gone: a reload if it is back within `RELOAD`, else a removal
@@ -71,7 +71,7 @@ def next_down(down: Down | None, facts: Facts, now: float) -> Down | None:
     return None if down is None else down._replace(seen_at=now)
 
 
-def needs_problem(down: Down | None, facts: Facts, now: float) -> bool:
+def needs_problem(down: Down | None, facts: ResourceFacts, now: float) -> bool:
     """Whether the resource has an outage that nothing else on this node reports."""
     if down is None or now < down.outage_at or facts.reported:
         return False
@@ -86,8 +86,8 @@ class Downtime:
     """
 
     _agent: Final["Agent"]
-    _reports: Callable[[], Collection[Report]]
-    _survey: Callable[[Iterable[str], Ask], Awaitable[Survey]]
+    _reports: Callable[[], Collection[ResourceReport]]
+    _survey: Callable[[Iterable[str], ReportsQuestion], Awaitable[Survey]]
 
     def __post_init__(self) -> None:
         self._problems = ProblemSet(self._agent.report_problem)
@@ -99,7 +99,7 @@ class Downtime:
         """Never cancelled: the voters must hear of a failed start, even if serfd stops next."""
         self._is_stopped = False
 
-    def changed(self, report: Report) -> None:
+    def changed(self, report: ResourceReport) -> None:
         """Take a new report of one of this node's leases."""
         if report.subject in self._down or report.outage_at is not None:
             self._plan_look(0.0)
@@ -107,7 +107,7 @@ class Downtime:
             # The problem may turn into an outage without a new report, so keep looking.
             self._plan_look(INTERVAL)
 
-    def told(self, report: Report, outage_in: float) -> None:
+    def told(self, report: ResourceReport, outage_in: float) -> None:
         """A holder has failed to start a resource, which is an outage in `outage_in` seconds."""
         self._record_down(report.subject, self._agent.reactor.seconds() + outage_in)
         self._plan_look(INTERVAL)
@@ -164,19 +164,19 @@ class Downtime:
         if self._down or any(report.problem for report in own.values()):
             self._plan_look(INTERVAL)
 
-    def _facts(self, report: Report | None, reported: str) -> Facts:
+    def _facts(self, report: ResourceReport | None, reported: str) -> ResourceFacts:
         if report is None:
-            return Facts()
+            return ResourceFacts()
         is_keeper = self._agent.name in report.voters[:KEEPERS_MAX]
-        return Facts(report, reported, is_keeper, self._may_run_elsewhere(report))
+        return ResourceFacts(report, reported, is_keeper, self._may_run_elsewhere(report))
 
-    def _may_run_elsewhere(self, report: Report) -> bool:
+    def _may_run_elsewhere(self, report: ResourceReport) -> bool:
         if report.holder:
             return report.holder != self._agent.name
         voters = filter(None, map(self._agent.member, report.voters))
         return sum(voter.status is Status.ALIVE for voter in voters) >= report.quorum
 
-    async def _ask(self, report: Report, outage_in: float) -> None:
+    async def _ask(self, report: ResourceReport, outage_in: float) -> None:
         """Tell the voters that the start fails here, or ask the holder whether it has succeeded."""
         subject = report.subject
         is_failing_here = report.outage_at is not None
@@ -184,7 +184,7 @@ class Downtime:
         others = [name for name in members if name != self._agent.name]
         self._subjects_being_asked.add(subject)
         try:
-            ask = Ask(
+            ask = ReportsQuestion(
                 report.plugin,
                 report.name,
                 outage_in=max(0.0, outage_in) if is_failing_here else None,

@@ -12,13 +12,13 @@ from serfd.features.failover.operations.reports import (
     HELD,
     RELEASING,
     TAKING,
-    Report,
     Reports,
+    ResourceReport,
 )
-from serfd.features.services.drain.held_resources import Obstacle
+from serfd.features.services.drain.held_resources import BlockingMember
 
 
-def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obstacle]:
+def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[BlockingMember]:
     """Return the members that may count on this node as their successor.
 
     n1 is drained, and lets go because n2 would take over. If n2 were drained while n1 is still
@@ -44,14 +44,14 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
     ]
     if deciding:  # of two drains at the same moment, the first by name goes first
         why = f"it is being drained too, and is a candidate for {own.subject}"
-        return [Obstacle(name, why, keeps_claim=me < name) for name in deciding]
+        return [BlockingMember(name, why, keeps_claim=me < name) for name in deciding]
     # This node has taken over already, or cannot for lack of a quorum: waiting would not help.
     if own.state in (HELD, TAKING) or len(set(own.voters).intersection(answering)) < own.quorum:
         return []
     # A member that is stopping the resource counts on a successor even without a drain, but is
     # then not waited for if its stop fails (`problem`).
     return [
-        Obstacle(name, f"it is handing {own.subject} over to {me}", keeps_claim=False)
+        BlockingMember(name, f"it is handing {own.subject} over to {me}", keeps_claim=False)
         for name, report in others.items()
         if report.drain == HANDING_OVER or (report.state == RELEASING and not report.problem)
     ]
@@ -80,6 +80,6 @@ def needed_vote(
     )
 
 
-def _may_run(report: Report) -> bool:
+def _may_run(report: ResourceReport) -> bool:
     """Whether a member runs the resource, or nothing hinders it from taking that over."""
     return not report.hindrance or report.state in (HELD, TAKING)

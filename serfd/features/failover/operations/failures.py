@@ -1,4 +1,4 @@
-"""`Failures`: keeps a warning listed from a resource's failure until it works on some member.
+"""`ResourceFailures`: lists a warning from a resource's failure until it works on some member.
 
 A holder finds out that its resource fails only after a while, and forgets that when it lets go or
 a reload replaces the resource. Without this class, a resource that fails on each candidate in turn
@@ -15,8 +15,8 @@ from serfd.agent.view.watches import Watch
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.events import Status
 from serfd.features.failover.operations.downtime import KEEPERS_MAX
-from serfd.features.failover.operations.questions import Ask, Survey
-from serfd.features.failover.operations.reports import FAILS, Report
+from serfd.features.failover.operations.questions import ReportsQuestion, Survey
+from serfd.features.failover.operations.reports import FAILS, ResourceReport
 from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer
 lazy from serfd.agent.agent import Agent
@@ -30,7 +30,7 @@ alert."""
 
 class _Failure:
     def __init__(
-        self, agent: "Agent", report: Report, fault: NodeProblem, ask: Callable[[], object]
+        self, agent: "Agent", report: ResourceReport, fault: NodeProblem, ask: Callable[[], object]
     ) -> None:
         self.report = report
         """This node's latest report about the resource."""
@@ -66,14 +66,14 @@ class _Failure:
         self.problem.set(problem)
 
 
-class Failures(Struct, eq=False):
+class ResourceFailures(Struct, eq=False):
     """Lists the resources that have failed on this node; asks nobody while there are none.
 
     `survey` asks living members. `ended` gets the plugin and name when a warning ends.
     """
 
     _agent: "Agent"
-    _survey: Callable[[Iterable[str], Ask], Awaitable[Survey]]
+    _survey: Callable[[Iterable[str], ReportsQuestion], Awaitable[Survey]]
     _ended: Callable[[tuple[str, str]], None]
     _by_resource: dict[tuple[str, str], _Failure] = {}
     _living: Watch | None = None
@@ -82,11 +82,11 @@ class Failures(Struct, eq=False):
     """Never cancelled: an answer during the stop may still end an alert."""
     _is_stopped: bool = False
 
-    def has_failed(self, report: Report) -> bool:
+    def has_failed(self, report: ResourceReport) -> bool:
         """Whether the resource of this node's report has failed here, and has not worked since."""
         return report.resource in self._by_resource
 
-    def changed(self, report: Report) -> None:
+    def changed(self, report: ResourceReport) -> None:
         """Take a new report of one of this node's leases."""
         key = report.resource
         failure = self._by_resource.get(key)
@@ -150,7 +150,7 @@ class Failures(Struct, eq=False):
             failure.may_be_outdated = True
             failure.show()
         others = sorted(failure.informants - {self._agent.name})
-        found = await self._survey(others, Ask(*key))
+        found = await self._survey(others, ReportsQuestion(*key))
         if self._by_resource.get(key) is not failure:  # it has ended during the question
             return
         reports = found.about(lease_key)

@@ -11,10 +11,10 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta, Struct
 
 from serfd.agent.asking import NoAnswer
-from serfd.features.failover.operations.reports import Report
+from serfd.features.failover.operations.reports import ResourceReport
 
 
-class Ask(Struct, frozen=True, array_like=True):
+class ReportsQuestion(Struct, frozen=True, array_like=True):
     """A question for the reports about one resource; without a name, about all."""
 
     plugin: str = ""
@@ -33,17 +33,17 @@ class Ask(Struct, frozen=True, array_like=True):
 class Survey(NamedTuple):
     """The answers of several members."""
 
-    reports: dict[str, Sequence[Report]]
+    reports: dict[str, Sequence[ResourceReport]]
     silent: list[str]
     older: list[str]
     """The members that run Serf."""
 
-    def about(self, key: bytes) -> list[Report]:
+    def about(self, key: bytes) -> list[ResourceReport]:
         """Return all members' reports about the lease with this key."""
         return [report for own in self.reports.values() for report in own if report.key == key]
 
     @classmethod
-    def of(cls, answers: Mapping[str, list[Report] | NoAnswer]) -> Survey:
+    def of(cls, answers: Mapping[str, list[ResourceReport] | NoAnswer]) -> Survey:
         """Sort the asked members by how they have answered."""
         result = cls({}, [], [])
         for member, answer in answers.items():

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from serfd.base.errors import CommandError
 from serfd.events import UNFIT
 from serfd.features.failover.operations.downtime import RELOAD
-from serfd.features.failover.operations.reports import DRAINED, Report
+from serfd.features.failover.operations.reports import DRAINED, ResourceReport
 from serfd.system.timer import Timer
 lazy from serfd.agent.agent import Agent
 
@@ -25,7 +25,7 @@ class Removals:
     """
 
     _agent: Final["Agent"]
-    _reports: Callable[[], Collection[Report]]
+    _reports: Callable[[], Collection[ResourceReport]]
     _gone_for_good: Callable[[tuple[str, str]], None]
 
     def __post_init__(self) -> None:
@@ -34,7 +34,7 @@ class Removals:
         self._timer = Timer(self._agent.reactor, self._look)
         self._is_stopped = False
 
-    def lease_ended(self, report: Report) -> None:
+    def lease_ended(self, report: ResourceReport) -> None:
         """Take the last report of a lease, and check later whether a new lease has replaced it."""
         if not self._is_stopped:
             self._ended_leases.add(report.resource)

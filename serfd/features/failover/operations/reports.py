@@ -18,19 +18,19 @@ UNHELD: Final = "unheld"
 DECIDING: Final = "deciding"
 HANDING_OVER: Final = "handing-over"
 DRAINED: Final = "drained"
-"""The values of `Report.drain`."""
+"""The values of `ResourceReport.drain`."""
 
 WORKS: Final = "works"
 FAILS: Final = "fails"
 UNTESTED: Final = "untested"
-"""The values of `Report.condition`."""
+"""The values of `ResourceReport.condition`."""
 
 
 _STATES = (HELD, TAKING, RELEASING)
 """The states in which a member may be running the resource, the strongest evidence first."""
 
 
-class Report(Struct, frozen=True, array_like=True):
+class ResourceReport(Struct, frozen=True, array_like=True):
     """One member's knowledge of one resource. A later release may only append optional fields."""
 
     plugin: str
@@ -128,11 +128,11 @@ class ResourceList(Struct, frozen=True):
     """The members that cannot be asked: Serf's agents."""
 
 
-Reports: TypeAlias = dict[str, Report]
+Reports: TypeAlias = dict[str, ResourceReport]
 """The reports about one resource, by member."""
 
 
-def by_resource(reports: Mapping[str, Iterable[Report]]) -> list[Reports]:
+def by_resource(reports: Mapping[str, Iterable[ResourceReport]]) -> list[Reports]:
     """Sort the reports of members by their resource.
 
     db1 and db2 have a resource `backup`, and so have web1 and web2, with other `tags`. The keys are
@@ -188,7 +188,7 @@ def conclude(reports: Reports, date: float) -> Resource:
     )
 
 
-def _problem(reports: Reports, best: Report, others: Sequence[str]) -> str:
+def _problem(reports: Reports, best: ResourceReport, others: Sequence[str]) -> str:
     """Join the problem in `best` with a note on each of `others`, which may also be running it."""
     # If `best` is the report of one of `others`, the loop below adds its problem.
     is_listed = any(reports[name] is best for name in others)

@@ -1,8 +1,8 @@
 """`Resources`: lets an operator list, move and drain what plugins hold, such as a virtual IP.
 
-An operator on n1 moves an address from n2 to n3. n1 asks the members for their `Report`s, and then
-asks n3 to take the address. There, this class gives the lease an `Order` to try and get it. n1
-keeps asking until n3 reports that it holds the address.
+An operator on n1 moves an address from n2 to n3. n1 asks the members for their `ResourceReport`s,
+and then asks n3 to take the address. There, this class gives the lease an `Order` to try and get
+it. n1 keeps asking until n3 reports that it holds the address.
 
 A plugin may run in another process, so the daemon never asks a lease and waits: it keeps the last
 report.
@@ -23,9 +23,9 @@ from serfd.client.commands import MOVE_TIMEOUT
 from serfd.events import LIVING, Status
 from serfd.features.failover.operations.downtime import Downtime
 from serfd.features.failover.operations.drain_rules import needed_vote, obstacles
-from serfd.features.failover.operations.failures import Failures
+from serfd.features.failover.operations.failures import ResourceFailures
 from serfd.features.failover.operations.inheritances import Inheritances
-from serfd.features.failover.operations.questions import Ask, Survey
+from serfd.features.failover.operations.questions import ReportsQuestion, Survey
 from serfd.features.failover.operations.removals import Removals
 from serfd.features.failover.operations.reports import (
     DECIDING,
@@ -36,15 +36,15 @@ from serfd.features.failover.operations.reports import (
     RELEASED,
     RELEASING,
     TAKING,
-    Report,
     Reports,
     Resource,
     ResourceList,
+    ResourceReport,
     by_resource,
     conclude,
 )
 from serfd.features.member_names import check_alive, did_you_mean
-from serfd.features.services.drain.held_resources import Obstacle
+from serfd.features.services.drain.held_resources import BlockingMember
 from serfd.protocol.serf.own_tags import is_from_serf
 from serfd.system.net.wakeup import Wakeup
 lazy from serfd.agent.agent import Agent
@@ -79,7 +79,7 @@ class Resources:
         self._agent = agent
         self.inheritances = Inheritances()
         self._listeners: dict[int, Callable[[Order], None]] = {}
-        self._reports: dict[int, Report] = {}
+        self._reports: dict[int, ResourceReport] = {}
         self._report_changes = Wakeup(agent.reactor)
         # Whether this node takes nothing, and gives up what another candidate can take.
         self.is_drained = False
@@ -96,9 +96,11 @@ class Resources:
         self._idle_until = -math.inf
         """Until when listings skip the members in `_idle`, on the reactor's clock."""
         self._surveys = SharedSurvey(self._survey)
-        self._topic = LongTopic(agent, "/resources", Ask, list[Report], self._reply)
+        self._topic = LongTopic(
+            agent, "/resources", ReportsQuestion, list[ResourceReport], self._reply
+        )
         self._downtime = Downtime(agent, self._reports.values, self._ask_living)
-        self._failures = Failures(agent, self._ask_living, self._failure_ended)
+        self._failures = ResourceFailures(agent, self._ask_living, self._failure_ended)
         self._removals = Removals(agent, self._reports.values, self._failures.end)
 
     @property
@@ -141,7 +143,7 @@ class Resources:
             for listener in tuple(self._listeners.values()):
                 listener(Order(is_drained))
 
-    async def drain_obstacles(self) -> list[Obstacle]:
+    async def drain_obstacles(self) -> list[BlockingMember]:
         """Return the members that a drain of this node must wait for, because they count on it."""
         me = self._agent.name
         found, answering = await self._look_at_all(self._own_voters())
@@ -200,7 +202,7 @@ class Resources:
 
         return end
 
-    def report(self, session: int, report: Report) -> None:
+    def report(self, session: int, report: ResourceReport) -> None:
         """Replace the report of a lease that follows the orders."""
         self._reports[session] = report
         self._downtime.changed(report)
@@ -213,7 +215,7 @@ class Resources:
         for move in self._has_move_succeeded if report.is_moved else ():
             self._has_move_succeeded[move] |= move[0] == session
 
-    def _current(self, report: Report) -> Report:
+    def _current(self, report: ResourceReport) -> ResourceReport:
         """Return the report of the resource's newest lease, unless `report` is that of a holder.
 
         A reload moves a resource from n1 to n2 by its `tags`. On n1, the old lease goes on
@@ -224,7 +226,7 @@ class Resources:
         newest_first = reversed(self._reports.values())
         return next((newer for newer in newest_first if newer.resource == report.resource), report)
 
-    def _reply(self, _: str, ask: Ask) -> list[Report]:
+    def _reply(self, _: str, ask: ReportsQuestion) -> list[ResourceReport]:
         """Return the reports that a member asks for, and act on a move or an outage in `ask`."""
         now = self._agent.reactor.seconds()
         # An empty name asks for all resources. Any other asks for that one and its followers.
@@ -248,7 +250,9 @@ class Resources:
             if answer
         ]
 
-    def _report_for_others(self, session: int, report: Report, now: float) -> Report:
+    def _report_for_others(
+        self, session: int, report: ResourceReport, now: float
+    ) -> ResourceReport:
         if self.is_drained:
             drain = HANDING_OVER if session in self._awaiting_successor else DRAINED
         else:
@@ -258,7 +262,7 @@ class Resources:
             # The members' clocks differ, so the time travels as an age.
             since=None if report.since is None else now - report.since,
             drain=drain,
-            # A lease forgets a failure when it lets go, but `Failures` does not.
+            # A lease forgets a failure when it lets go, but `ResourceFailures` does not.
             condition=FAILS if self._failures.has_failed(report) else report.condition,
             fault=None,
         )
@@ -268,7 +272,7 @@ class Resources:
             if report.resource == resource and session in self._listeners:
                 self._listeners[session](Order(self.is_drained, has_recovered=True))
 
-    def _pass_move_on(self, session: int, ask: Ask) -> Report | None:
+    def _pass_move_on(self, session: int, ask: ReportsQuestion) -> ResourceReport | None:
         """Pass a move on to a lease, and return its report.
 
         One operator moves a resource to n2 and another to n3. n2 gets it, and gives way to n3 while
@@ -293,7 +297,7 @@ class Resources:
         living = self._living()
         # A dashboard asks again and again, and in a large cluster few members have resources.
         skipped = self._idle if now < self._idle_until else {}
-        found = await self._ask((name for name in living if name not in skipped), Ask())
+        found = await self._ask((name for name in living if name not in skipped), ReportsQuestion())
         # This listing has asked all members. Skip the idle ones for long enough to stay within
         # `IDLE_QUESTIONS_MAX`: 10 s if there are 1,000, and not at all if there are fewer than 100.
         if not skipped:
@@ -309,9 +313,9 @@ class Resources:
     def _living(self) -> list[str]:
         return [member.name for member in self._agent.members() if member.status in LIVING]
 
-    async def _look(self, report: Report, members: Iterable[str]) -> Reports:
+    async def _look(self, report: ResourceReport, members: Iterable[str]) -> Reports:
         """Return what some members report now about the resource of an earlier report."""
-        found = await self._ask_living(members, Ask(report.plugin, report.name))
+        found = await self._ask_living(members, ReportsQuestion(report.plugin, report.name))
         return {
             name: current
             for group in by_resource(found.reports)
@@ -319,10 +323,10 @@ class Resources:
             if current.key == report.key
         }
 
-    async def _ask(self, members: Iterable[str], ask: Ask) -> Survey:
+    async def _ask(self, members: Iterable[str], ask: ReportsQuestion) -> Survey:
         return Survey.of(await self._topic.survey(members, ask))
 
-    async def _ask_living(self, members: Iterable[str], ask: Ask) -> Survey:
+    async def _ask_living(self, members: Iterable[str], ask: ReportsQuestion) -> Survey:
         known = filter(None, map(self._agent.member, members))
         living = [member.name for member in known if member.status is Status.ALIVE]
         return await self._ask(living, ask)
@@ -337,11 +341,13 @@ class Resources:
             )
         deadline = agent.reactor.seconds() + timeout
         report = await self._find(name, to)
-        ask = Ask(report.plugin, report.name, MOVE_LIFETIME, move=agent.random.getrandbits(48))
+        ask = ReportsQuestion(
+            report.plugin, report.name, MOVE_LIFETIME, move=agent.random.getrandbits(48)
+        )
         failed = f"{report.name} has not moved to {to}"
         # Each question also renews the move, which the target otherwise drops after `MOVE_LIFETIME`
         # seconds.
-        yet_to_start: Report | None = report
+        yet_to_start: ResourceReport | None = report
         while yet_to_start is not None:
             # A hindrance does not matter if the target holds the resource already.
             if report.hindrance and report.state != HELD:
@@ -371,10 +377,10 @@ class Resources:
                 raise CommandError(f"{to} has {report.name}, but cannot start {what}: {why}")
         return conclude({to: report}, agent.wall_clock())
 
-    async def _find(self, name: str, to: str) -> Report:
+    async def _find(self, name: str, to: str) -> ResourceReport:
         """Return what the member `to` reports about the resource that the operator has named."""
         check_alive(to, self._agent.member(to), self._living())
-        found = Survey.of({to: await self._topic.ask(to, Ask(), insist=True)})
+        found = Survey.of({to: await self._topic.ask(to, ReportsQuestion(), insist=True)})
         if found.silent:
             raise CommandError(f"{to} does not answer over UDP: run serfctl doctor")
         if found.older:
@@ -399,7 +405,7 @@ class Resources:
         if not members:
             return [], set()
         living = set(self._living())
-        found = await self._ask(sorted({self._agent.name, *members} & living), Ask())
+        found = await self._ask(sorted({self._agent.name, *members} & living), ReportsQuestion())
         return by_resource(found.reports), living.difference(found.silent)
 
     async def handed_over(self, timeout: float) -> list[str]:
@@ -435,7 +441,7 @@ class Resources:
                 return sorted(causes)
             await self._report_changes.wait(min(left, POLL_INTERVAL) if asks_others else left)
 
-    async def _why_not_handed_over(self, report: Report) -> str:
+    async def _why_not_handed_over(self, report: ResourceReport) -> str:
         """Return what is still missing until another member runs a resource; empty if nothing."""
         me = self._agent.name
         reports = {me: report}
@@ -447,7 +453,7 @@ class Resources:
         return "" if resource.state == HELD and resource.holder != me else _why_delayed(reports, me)
 
 
-def _unfinished(moved: Report, reports: Iterable[Report]) -> Report | None:
+def _unfinished(moved: ResourceReport, reports: Iterable[ResourceReport]) -> ResourceReport | None:
     """Return what the target of a move has yet to start: the resource, or a follower of it."""
     # A target that held already must also have taken note of the move (`is_moved`), or it might
     # hand the resource to a better candidate. With a hindrance it never will: the lease is
@@ -463,7 +469,7 @@ def _unfinished(moved: Report, reports: Iterable[Report]) -> Report | None:
     return max(followers, key=lambda follower: follower.state == TAKING, default=None)
 
 
-def _spellings(report: Report) -> list[str]:
+def _spellings(report: ResourceReport) -> list[str]:
     """Return the names by which an operator may call a resource: an address needs no `/24`."""
     names = {report.name, report.name.rpartition("/")[0] or report.name}
     return [*names, *(f"{report.plugin}:{name}" for name in names)]

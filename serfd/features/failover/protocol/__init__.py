@@ -14,8 +14,8 @@ holder only renews its lease.
 
 Words, besides those of `serfd.features.failover`:
 
-    step      one turn of a session's work. As a time it is `Terms.step`, the pause between two
-              ballots while a change is imminent.
+    step      one turn of a session's work. As a time it is `LeaseTerms.step`, the pause between
+              two ballots while a change is imminent.
     end       the member, session and number of a ballot that has ended a request
     leftover  a request that a voter still keeps from an earlier session of this member
     overdue   a rival that has been silent for longer than a running holder's request lasts

@@ -28,14 +28,14 @@ import math
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from serfd.features.failover.protocol.terms import Terms
+from serfd.features.failover.protocol.terms import LeaseTerms
 from serfd.protocol.wire.ballots import Vote
 
 MARGIN = 1.05
 """Voters keep a request for this many terms: timers are late, and clocks differ in speed."""
 
 
-def request_duration(terms: Terms, *, may_be_starting: bool) -> float:
+def request_duration(terms: LeaseTerms, *, may_be_starting: bool) -> float:
     """Return for how many seconds the voters must keep a request.
 
     At worst, n1 is cut off right after a ballot. It holds for a term, finishes its start, and then
@@ -48,13 +48,13 @@ def request_duration(terms: Terms, *, may_be_starting: bool) -> float:
     return MARGIN * terms.term + stopping
 
 
-def may_begin(votes: Iterable[Vote], terms: Terms, departure_ages: Iterable[float]) -> bool:
+def may_begin(votes: Iterable[Vote], terms: LeaseTerms, departure_ages: Iterable[float]) -> bool:
     """Whether these votes, one for each voter, prove that no other member may be running."""
     return would_know_holder([vote for vote in votes if not vote.rivals], terms, departure_ages)
 
 
 def would_know_holder(
-    votes: Collection[Vote], terms: Terms, departure_ages: Iterable[float]
+    votes: Collection[Vote], terms: LeaseTerms, departure_ages: Iterable[float]
 ) -> bool:
     """Whether at least one of these voters would know the request of any holder."""
     if len(votes) < max(1, terms.quorum):  # a quorum of 0 promises nothing: see `no_quorum`
@@ -68,7 +68,7 @@ def would_know_holder(
     return len(votes) >= terms.members - absent
 
 
-def _is_reliable(vote: Vote, terms: Terms) -> bool:
+def _is_reliable(vote: Vote, terms: LeaseTerms) -> bool:
     """Whether every request that the voter may have forgotten in a crash has expired.
 
     Unless it has heard from a holder since, it may have forgotten the longer request of a start.

@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from serfd.features.failover.protocol.terms import Terms, View
+from serfd.features.failover.protocol.terms import LeaseTerms, VoterView
 from serfd.protocol.wire.ballots import Role, Vote
 
 
-class Heard(NamedTuple):
+class ReceivedVote(NamedTuple):
     """A vote, and when its ballot was sent."""
 
     vote: Vote
@@ -23,8 +23,8 @@ class Knowledge:
     """What all parts of a lease read: the time, the settings, the members and their votes."""
 
     name: str
-    terms: Terms
-    view: View = field(default_factory=View)
+    terms: LeaseTerms
+    view: VoterView = field(default_factory=VoterView)
     now: float = -math.inf
     round_began_at: float = -math.inf
     first_of_round: int = 1
@@ -32,7 +32,7 @@ class Knowledge:
     """The number of the last ballot."""
     sent_at: float = -math.inf
     """When the last ballot was sent."""
-    heard: dict[str, Heard] = field(default_factory=dict)
+    heard: dict[str, ReceivedVote] = field(default_factory=dict)
     """The last vote of each voter, however old."""
     own: Vote | None = None
     """The last vote of this node's own voter."""

@@ -17,7 +17,7 @@ import math
 from dataclasses import dataclass
 
 from serfd.features.failover.protocol.state import LeaseState
-from serfd.features.failover.protocol.terms import Phase, View
+from serfd.features.failover.protocol.terms import Phase, VoterView
 from serfd.protocol.wire.ballots import Role
 
 _WILLING = (Role.CANDIDATE, Role.ASKING)
@@ -93,7 +93,7 @@ class Overrides:
         """Return the member that a move puts first; empty if there is none."""
         return self._chosen_member if now < self._chosen_until else ""
 
-    def apply(self, now: float, view: View) -> View:
+    def apply(self, now: float, view: VoterView) -> VoterView:
         """Return `view`, which membership has given, with the order after a move and a drain.
 
         A drained node leaves its own order, unless it holds and has no successor. The chosen member
@@ -114,7 +114,7 @@ class Overrides:
         order = tuple(sorted(order, key=lambda name: (name in view.unfit, name != chosen)))
         return view._replace(order=order, chosen=chosen)
 
-    def _has_successor(self, view: View) -> bool:
+    def _has_successor(self, view: VoterView) -> bool:
         """Whether another candidate has answered since the drain began, and would take over.
 
         An earlier vote proves nothing: n2 may have been drained itself since. An unfit candidate

@@ -1,18 +1,19 @@
 """`Routine`: saves CPU time while the holder of a lease only renews it.
 
 n1 holds a virtual IP for weeks. Several times per term it sends a ballot, and n2 and n3 vote as
-they did before. A full step of the `Session` would look at every transition, problem and report,
-and find nothing. So `Routine` takes a short path, which only records that the votes have arrived.
+they did before. A full step of the `LeaseSession` would look at every transition, problem and
+report, and find nothing. So `Routine` takes a short path, which only records that the votes have
+arrived.
 
 Whatever else happens takes a full step, as when n2 falls silent or names a rival. So does the first
-timer after `Terms.survey` seconds on the short path. `Grants` counts the votes on both paths.
+timer after `LeaseTerms.survey` seconds on the short path. `Grants` counts the votes on both paths.
 """
 
 import math
 from operator import attrgetter
 
-from serfd.features.failover.protocol.knowledge import Heard
-from serfd.features.failover.protocol.session import Session
+from serfd.features.failover.protocol.knowledge import ReceivedVote
+from serfd.features.failover.protocol.session import LeaseSession
 from serfd.features.failover.protocol.terms import RENEWALS, Phase
 from serfd.protocol.wire.ballots import Ballot, Role, Vote
 
@@ -28,7 +29,7 @@ _significant_fields = attrgetter(
 class Routine:
     """Call `end` before each full step of the session, and `begin` after it."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: LeaseSession) -> None:
         self._session = session
         self._state = session.state
         self._known = session.state.known
@@ -85,7 +86,7 @@ class Routine:
             return False
         known.now = now
         if heard.vote.ballot.number < known.number:
-            known.heard[vote.voter] = Heard(vote, known.sent_at)
+            known.heard[vote.voter] = ReceivedVote(vote, known.sent_at)
         if is_own:
             known.set_own_vote(vote)
         # A standby must wake when the holder's request expires. That time can move closer, because

@@ -1,4 +1,4 @@
-"""`Schedule`: when a member repeats its ballot, and which voters get it.
+"""`BallotSchedule`: when a member repeats its ballot, and which voters get it.
 
 Say n1 has stopped the resource and ends its request, but that ballot is lost on the way to n3. n1
 repeats it until n3 confirms it, or until the request has expired. Otherwise n3 would keep the
@@ -17,7 +17,7 @@ SLOW_STEPS = 3
 
 
 @dataclass(eq=False, repr=False)
-class Schedule:
+class BallotSchedule:
     """Keeps a standby quiet, and repeats the end of a request until each voter has confirmed it."""
 
     _known: Knowledge

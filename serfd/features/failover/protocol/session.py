@@ -1,4 +1,4 @@
-"""`Session`: one plugin's lease on one resource, from the plugin's start to its stop.
+"""`LeaseSession`: one plugin's lease on one resource, from the plugin's start to its stop.
 
 A session turns what the lease's users, membership, the operator and the voters say into inputs of
 `LeaseState`, and decides when the users are told of a change. `LeaseDriver` runs it on an agent,
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from serfd.features.failover.protocol.grants import MARGIN
 from serfd.features.failover.protocol.overrides import Overrides
 from serfd.features.failover.protocol.state import LeaseState
-from serfd.features.failover.protocol.terms import Phase, Terms, View, Work
+from serfd.features.failover.protocol.terms import LeaseTerms, Phase, VoterView, Work
 from serfd.protocol.wire.ballots import Ballot, Vote
 
 FAIL_AFTER_SHARE = 0.85
@@ -22,7 +22,7 @@ FAIL_AFTER_SHARE = 0.85
 at about the time when its failure becomes known."""
 
 
-class Change(Enum):
+class LeaseChange(Enum):
     """Why the users of a lease must look at it again."""
 
     DECIDED = auto()
@@ -31,7 +31,7 @@ class Change(Enum):
     """This member wants to go on holding, but the voters have not renewed the lease."""
 
 
-class Session:
+class LeaseSession:
     """Feeds one lease's state machine, and yields notices for its users and ballots to send.
 
     It has no I/O or timers. Its caller reports what happens through the methods under "Inputs", and
@@ -41,14 +41,14 @@ class Session:
     """
 
     def __init__(
-        self, name: str, key: bytes, number: int, terms: Terms, witnesses: Collection[str] = ()
+        self, name: str, key: bytes, number: int, terms: LeaseTerms, witnesses: Collection[str] = ()
     ) -> None:
         self.state = LeaseState(name, key, number, terms)
         self.overrides = Overrides(self.state)
         self.term = terms.term
         """The configured term in seconds; `fail_after` may shorten the one in effect."""
         self.witnesses = witnesses
-        self.membership_view = View()
+        self.membership_view = VoterView()
         """Without the overrides, which the state's view includes."""
         self.is_urgent = False
         """Whether the next step sends a ballot even if none is due."""
@@ -129,14 +129,14 @@ class Session:
         self.is_urgent = True
 
     def await_restart(self, now: float) -> None:
-        """Let the request stand for `Terms.restart_wait` seconds, while this daemon restarts."""
+        """Let the request stand for `LeaseTerms.restart_wait` seconds, while serfd restarts."""
         self.state.restarts_until = now + self.state.known.terms.restart_wait
 
     def follow(self) -> None:
         """Make this resource a follower, which ignores moves and drains from now on."""
         self.overrides.has_leader = True
 
-    def adopt_terms(self, leader: Session, allowance: float) -> None:
+    def adopt_terms(self, leader: LeaseSession, allowance: float) -> None:
         """Copy the leader's quorum, term and witnesses, but allow `allowance` seconds to stop."""
         # A follower awaits no restart: it gives its lease back.
         own = self.state.known.terms
@@ -151,7 +151,7 @@ class Session:
             linger=own.linger,
         )
 
-    def set_members(self, now: float, view: View) -> None:
+    def set_members(self, now: float, view: VoterView) -> None:
         """Take over what membership says."""
         self.state.known.view = self.membership_view = view
         # Only the first call sets this: half a term is also the time that a bid may take.
@@ -214,7 +214,7 @@ class Session:
         self.state.advance(now)
         self.overrides.update_for_phase(now)
 
-    def take_change(self, now: float) -> Change | None:
+    def take_change(self, now: float) -> LeaseChange | None:
         """Return what the users must be told now, if anything. They answer with `use`."""
         state = self.state
         was_held = self._told_is_held
@@ -224,7 +224,11 @@ class Session:
         elif is_held is was_held or (was_held is None and self._may_win_soon(now)):
             return None
         self._told_is_held = is_held
-        return Change.LOST if was_held and not is_held and state.is_wanted else Change.DECIDED
+        return (
+            LeaseChange.LOST
+            if was_held and not is_held and state.is_wanted
+            else LeaseChange.DECIDED
+        )
 
     def ballots(self, now: float) -> list[tuple[list[str], Ballot]]:
         """Return what to send now, and to whom; set `state.due`."""
@@ -236,7 +240,7 @@ class Session:
         # Each ballot renews the choice for a term, so the voters forget it if this node dies.
         return [(voters, replace(ballot, chosen_for=term)) for voters, ballot in ballots]
 
-    def _view(self, now: float) -> View:
+    def _view(self, now: float) -> VoterView:
         """Return what membership says, as the votes of unfit members and the overrides amend it."""
         view = self.membership_view
         known = self.state.known

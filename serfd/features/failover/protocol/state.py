@@ -56,11 +56,11 @@ from serfd.features.failover.protocol.grants import (
     request_duration,
     would_know_holder,
 )
-from serfd.features.failover.protocol.knowledge import Heard, Knowledge
+from serfd.features.failover.protocol.knowledge import Knowledge, ReceivedVote
 from serfd.features.failover.protocol.no_quorum import NoQuorum
-from serfd.features.failover.protocol.schedule import Schedule
+from serfd.features.failover.protocol.schedule import BallotSchedule
 from serfd.features.failover.protocol.succession import Succession
-from serfd.features.failover.protocol.terms import REQUESTING, Phase, Terms, Work
+from serfd.features.failover.protocol.terms import REQUESTING, LeaseTerms, Phase, Work
 from serfd.features.failover.protocol.watermark import Watermark
 from serfd.protocol.wire.ballots import ANY_MARK, RIVALS_MAX, Ballot, Ended, LocalRole, Role, Vote
 
@@ -93,7 +93,7 @@ class LeaseState:
     After each input, and at `due`: call `advance`, act on `phase`, and send the `ballots`.
     """
 
-    def __init__(self, name: str, key: bytes, session: int, terms: Terms) -> None:
+    def __init__(self, name: str, key: bytes, session: int, terms: LeaseTerms) -> None:
         self.key = key
         self.session = session
         self.known = Knowledge(name, terms)
@@ -114,7 +114,7 @@ class LeaseState:
         self.succession = Succession(self.known)
         """Decides who bids next, and when."""
         self._no_quorum = NoQuorum(self.known, self.succession)
-        self.schedule = Schedule(self.known)
+        self.schedule = BallotSchedule(self.known)
         """Decides when ballots go out, and to which voters."""
         self._last_cause: _BallotCause | None = None
         self._is_work_leased = False
@@ -139,7 +139,7 @@ class LeaseState:
         if sent is not None and not known.is_overtaken(vote):
             self.schedule.confirm_ended_request(vote)
             if vote.voter in known.view.voters:
-                known.heard[vote.voter] = Heard(vote, sent.at)
+                known.heard[vote.voter] = ReceivedVote(vote, sent.at)
 
     def advance(self, now: float) -> None:
         """Make the transitions that are due."""

@@ -52,7 +52,7 @@ class Work(IntEnum):
     """The member is starting the resource, and can begin to stop it only afterwards."""
 
 
-class Terms(NamedTuple):
+class LeaseTerms(NamedTuple):
     """The settings of a lease; times are in seconds."""
 
     quorum: int
@@ -93,7 +93,7 @@ class Terms(NamedTuple):
         return min(self.term / STEPS, STEP_MAX)
 
 
-class View(NamedTuple):
+class VoterView(NamedTuple):
     """What this node knows about a resource's voters and candidates, mostly from gossip."""
 
     voters: tuple[str, ...] = ()

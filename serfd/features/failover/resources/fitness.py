@@ -15,7 +15,7 @@ from serfd.events import UNFIT
 from serfd.features.failover.election.rules import HEALTH
 from serfd.features.failover.election.voter_index import AILING
 from serfd.features.failover.leases.lease_problems import subject_of
-from serfd.features.failover.protocol.terms import View
+from serfd.features.failover.protocol.terms import VoterView
 from serfd.features.services.checks.verdict import Health
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.system.timer import Timer
@@ -165,7 +165,7 @@ class Fitness:
             self.giving_up.lengthen_next_turn()
 
     def make_way_if_critical(
-        self, view: View, *, is_held: bool, strangers: Collection[str], may_move: bool
+        self, view: VoterView, *, is_held: bool, strangers: Collection[str], may_move: bool
     ) -> None:
         """Without `requires`, act on a holder that is critical while a candidate is healthy.
 
@@ -196,7 +196,7 @@ class Fitness:
             healthy,
         )
 
-    def _report(self, view: View, *, stays_although: str) -> None:
+    def _report(self, view: VoterView, *, stays_although: str) -> None:
         """Update what `serfctl status` says. `stays_although` is a healthy successor, or empty."""
         me = self._agent.name
         what = subject_of(self._agent, self._name)
@@ -214,7 +214,7 @@ class Fitness:
     def _is_critical(self) -> bool:
         return self._agent.tags.get(HEALTH) == Health.CRITICAL.text
 
-    def _healthy_successor(self, view: View, strangers: Collection[str]) -> str:
+    def _healthy_successor(self, view: VoterView, strangers: Collection[str]) -> str:
         """Return a healthy candidate that could take over, if this node is critical."""
         if not self._is_critical():
             return ""

@@ -23,7 +23,7 @@ from serfd.agent.arguments import checked, checks_arguments
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.config.durations import AUTO_SECONDS, Seconds
 from serfd.features.failover.holding.holder import LOOK_INTERVAL, RETRY_MAX, Holder
-from serfd.features.failover.protocol.terms import STEPS, View
+from serfd.features.failover.protocol.terms import STEPS, VoterView
 from serfd.features.failover.resources.fitness import GIVE_UP_AFTER, Fitness
 from serfd.features.failover.resources.groups import Groups, NoLeaderError
 from serfd.features.failover.resources.restarts import RestartWait
@@ -431,7 +431,7 @@ class OwnedResource:
                 NodeProblem("settings", cause, remedy, subject=subject, may_pass=False)
             )
 
-    def _follower_view(self) -> View:
+    def _follower_view(self) -> VoterView:
         """Return the voters and the only candidate for the lease of a resource with `follows`.
 
         This also copies the terms of the leader's lease to that lease.

@@ -13,8 +13,8 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from serfd.base.bounded import BoundedMap
-from serfd.features.failover.protocol.knowledge import Heard
-from serfd.features.failover.protocol.terms import RENEWALS, View
+from serfd.features.failover.protocol.knowledge import ReceivedVote
+from serfd.features.failover.protocol.terms import RENEWALS, VoterView
 
 SILENCE = 2.4 / RENEWALS
 """The share of a term after which a silent voter has missed two renewals, and is out of touch."""
@@ -47,7 +47,9 @@ class Splits:
         self._is_in_doubt = False
         """Whether another member may have held since the last split was reported."""
 
-    def has_healed(self, now: float, view: View, heard: Mapping[str, Heard], term: float) -> bool:
+    def has_healed(
+        self, now: float, view: VoterView, heard: Mapping[str, ReceivedVote], term: float
+    ) -> bool:
         """Look at the last votes of the other voters; return true once after each split."""
         self._remember_failed(now, view.failed)
         # A voter that has failed or left is new when it comes back.

@@ -22,7 +22,7 @@ SAVE_DELAY = 1.0
 """Seconds until a report that changes no status is stored."""
 
 
-class Report(NamedTuple):
+class TtlReport(NamedTuple):
     """What a program has reported."""
 
     finding: Finding
@@ -55,7 +55,7 @@ class Reports:
         self._planned_save = Timer.in_plugin(agent, self._save)
         stored = self._file.read(dict[str, _StoredReport]) or {}
         self.latest = {
-            name: Report(Finding(saved.health, saved.note), self._received_at(saved))
+            name: TtlReport(Finding(saved.health, saved.note), self._received_at(saved))
             for name, saved in stored.items()
         }
         """The latest report for each check, however old it is."""
@@ -64,7 +64,7 @@ class Reports:
 
     def add(self, name: str, finding: Finding, *, is_news: bool) -> None:
         """Keep a report. Store it at once if it changes the status, or else after `SAVE_DELAY`."""
-        self.latest[name] = Report(finding, self._agent.reactor.seconds())
+        self.latest[name] = TtlReport(finding, self._agent.reactor.seconds())
         if is_news:
             self._save()
         else:

@@ -20,7 +20,7 @@ from serfd.features.services.checks.check import Check, CheckOwner, TlsContexts
 from serfd.features.services.checks.flapping import Flapping
 from serfd.features.services.checks.pace import Pace
 from serfd.features.services.checks.plan import CheckPlan
-from serfd.features.services.checks.reports import Report, Reports
+from serfd.features.services.checks.reports import Reports, TtlReport
 from serfd.features.services.checks.verdict import Finding, Health, Verdict, one_line
 
 EARLY_RETRY = Backoff(first=10.0, longest=inf)
@@ -254,7 +254,7 @@ class Rounds:
 
     # Reports.
 
-    def _resume(self, name: str, report: Report | None, *, has_expired: bool) -> None:
+    def _resume(self, name: str, report: TtlReport | None, *, has_expired: bool) -> None:
         """Give a check without a result the status that follows from its stored report, if any."""
         if report is None:
             initial = self.initial_status(name)

@@ -34,7 +34,7 @@ class MaintenanceOrder(Struct, frozen=True, kw_only=True, omit_defaults=True):
     until_gone: bool = False  # end maintenance when the instance goes or is replaced
 
 
-class Ask(Struct, frozen=True, array_like=True):
+class OrderRequest(Struct, frozen=True, array_like=True):
     """A request to the member whose maintenance is to change.
 
     Without a ticket, it asks for one. With a ticket and an order, it begins the order or asks for

@@ -17,7 +17,12 @@ from serfd.base.problems import printable
 from serfd.features.services.drain.context import DrainContext
 from serfd.features.services.drain.drain_state import ERROR_CODES, DrainState, ShowProgress
 from serfd.features.services.drain.drains import Drains
-from serfd.features.services.drain.order_messages import TOPIC, Ask, MaintenanceOrder, Reply
+from serfd.features.services.drain.order_messages import (
+    TOPIC,
+    MaintenanceOrder,
+    OrderRequest,
+    Reply,
+)
 
 TICKET_TIME = 10.0
 """Seconds for which a ticket can begin an order."""
@@ -47,9 +52,9 @@ class Orders:
         self._ticket_expiries: BoundedMap[tuple[str, int], float] = BoundedMap(TICKETS_MAX)
         """By member and ticket."""
         self._begun: BoundedMap[tuple[str, int], _Begun] = BoundedMap(ORDERS_MAX)
-        self.topic = LongTopic(context.node, TOPIC, Ask, Reply, self._reply)
+        self.topic = LongTopic(context.node, TOPIC, OrderRequest, Reply, self._reply)
 
-    def _reply(self, member: str, ask: Ask) -> Reply:
+    def _reply(self, member: str, ask: OrderRequest) -> Reply:
         """Answer a member that asks for a ticket, or that presents one.
 
         A new ticket begins its order. A used one gets that order's state, and ends the order's wait

@@ -9,7 +9,7 @@ from serfd.agent.asking import NoAnswer
 from serfd.base.errors import CommandError, DrainIncomplete
 from serfd.features.member_names import check_alive
 from serfd.features.services.drain.drain_state import ERROR_CODES, DrainState, ShowProgress
-from serfd.features.services.drain.order_messages import Ask, MaintenanceOrder, Reply
+from serfd.features.services.drain.order_messages import MaintenanceOrder, OrderRequest, Reply
 from serfd.features.services.drain.orders import Orders
 from serfd.system.tasks import Tasks
 
@@ -51,24 +51,26 @@ async def _give(
     progress: ShowProgress | None,
 ) -> DrainState:
     check_alive(member, agent.member(member), (known.name for known in agent.members()))
-    reply = await orders.topic.ask(member, Ask(), insist=True)
+    reply = await orders.topic.ask(member, OrderRequest(), insist=True)
     if reply is NoAnswer.SILENT:
         raise CommandError(f"{member} does not answer, and nothing has changed: run serfctl doctor")
     if isinstance(reply, NoAnswer):
         raise CommandError(f"{member} runs Serf, which knows no maintenance")
     _raise_error(member, reply)
     try:
-        return await _follow(agent, orders, member, Ask(ticket=reply.ticket, order=order), progress)
+        return await _follow(
+            agent, orders, member, OrderRequest(ticket=reply.ticket, order=order), progress
+        )
     except CancelledError:
         # The ticket without the order tells the member to end its wait. This node's stop must not
         # cancel that message, or the member would go on with a drain that was called off.
-        cancellation = orders.topic.ask(member, Ask(ticket=reply.ticket))
+        cancellation = orders.topic.ask(member, OrderRequest(ticket=reply.ticket))
         _ = Tasks().start(cancellation, "cancelling an order for maintenance")
         raise
 
 
 async def _follow(
-    agent: Agent, orders: Orders, member: str, ask: Ask, progress: ShowProgress | None
+    agent: Agent, orders: Orders, member: str, ask: OrderRequest, progress: ShowProgress | None
 ) -> DrainState:
     """Repeat the order, which begins only once, until its state is final."""
     shown = None

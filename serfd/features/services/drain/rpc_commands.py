@@ -22,7 +22,7 @@ from serfd.rpc.commands import (
     MEMBERS_PER_ITERATION,
     Body,
     RpcCommand,
-    Session,
+    RpcSession,
 )
 from serfd.rpc.messages import (
     I32,
@@ -67,7 +67,7 @@ def commands(context: DrainContext, drains: Drains, orders: Orders) -> Mapping[s
 
 
 async def services(
-    readers: Callable[[], Readers], session: Session, name: str, healthy: bool, stale: bool,  # noqa: FBT001 -- a row's fields
+    readers: Callable[[], Readers], session: RpcSession, name: str, healthy: bool, stale: bool,  # noqa: FBT001 -- a row's fields
 ) -> Body:  # fmt: skip
     """List the instances of the service `name`, or of all services if `name` is empty."""
     agent = session.agent
@@ -98,7 +98,7 @@ async def services(
 
 
 async def drain(
-    drains: Drains, until_gone: bool, session: Session, instance: str, reason: str, keep: int,  # noqa: FBT001 -- a row's fields
+    drains: Drains, until_gone: bool, session: RpcSession, instance: str, reason: str, keep: int,  # noqa: FBT001 -- a row's fields
     force: bool, until_restart: bool, timeout_ns: int, delay_ns: int, claimed: str,  # noqa: FBT001
 ) -> None:  # fmt: skip
     """Begin maintenance, and wait until the load balancers and other readers have applied it.
@@ -124,7 +124,7 @@ async def drain(
 
 
 def undrain(
-    drains: Drains, session: Session, instance: str, timeout_ns: int, delay_ns: int
+    drains: Drains, session: RpcSession, instance: str, timeout_ns: int, delay_ns: int
 ) -> None:
     """End maintenance once the checks pass, and wait until load balancers have applied that.
 
@@ -143,7 +143,7 @@ def undrain(
 
 
 async def member_maintenance(
-    orders: Orders, until_gone: bool, session: Session, member: str, instance: str, enable: bool,  # noqa: FBT001 -- a row's fields
+    orders: Orders, until_gone: bool, session: RpcSession, member: str, instance: str, enable: bool,  # noqa: FBT001 -- a row's fields
     wait: bool, reason: str, by: str, keep: int, force: bool, until_restart: bool,  # noqa: FBT001
     timeout_ns: int, delay_ns: int,
 ) -> None:  # fmt: skip

@@ -5,18 +5,20 @@ import pytest
 from serfd.features.failover.operations.downtime import (
     RELOAD,
     Down,
-    Facts,
+    ResourceFacts,
     needs_problem,
     next_down,
 )
-from serfd.features.failover.operations.reports import HELD, Report
+from serfd.features.failover.operations.reports import HELD, ResourceReport
 
 NOW = 100.0
 SURE, DOUBTFUL = Down(90.0, NOW - 1, is_doubtful=False), Down(90.0, NOW - 1, is_doubtful=True)
 
 
 def facts(reported="", *, is_keeper=True, elsewhere=False, **report):
-    return Facts(Report("owner", "db", b"", **report), reported, is_keeper, elsewhere)
+    return ResourceFacts(
+        ResourceReport("owner", "db", b"", **report), reported, is_keeper, elsewhere
+    )
 
 
 CHANGES = {
@@ -29,8 +31,8 @@ CHANGES = {
     "the start fails here": (None, facts(outage_at=110.0), (110.0, NOW, False)),
     "the earliest time counts": (DOUBTFUL, facts(outage_at=110.0), (90.0, NOW, False)),
     "no news changes no doubt": (DOUBTFUL, facts(), (90.0, NOW, True)),
-    "a reload ends nothing": (SURE, Facts(), SURE),
-    "the lease is gone for good": (SURE._replace(seen_at=NOW - RELOAD), Facts(), None),
+    "a reload ends nothing": (SURE, ResourceFacts(), SURE),
+    "the lease is gone for good": (SURE._replace(seen_at=NOW - RELOAD), ResourceFacts(), None),
 }
 PROBLEMS = {
     "it is not down": (None, facts(), False),
@@ -39,7 +41,7 @@ PROBLEMS = {
     "nothing else reports it": (SURE._replace(outage_at=NOW), facts(elsewhere=True), True),
     "the other voters may have a holder": (DOUBTFUL, facts(elsewhere=True), False),
     "too few voters are alive": (DOUBTFUL, facts(), True),
-    "a reload is under way": (DOUBTFUL, Facts(), True),
+    "a reload is under way": (DOUBTFUL, ResourceFacts(), True),
 }
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.features.services.drain.feature import DrainFeature
-from serfd.features.services.drain.order_messages import Ask, MaintenanceOrder
+from serfd.features.services.drain.order_messages import MaintenanceOrder, OrderRequest
 from serfd.features.services.drain.orders import TICKET_TIME
 from serfd.hooks import CommandError, DrainIncomplete, LastInstance
 from tests.features.services.drain.conftest import Balancer, Operator, Wait
@@ -79,7 +79,7 @@ def test_a_member_that_cannot_be_asked_is_named_with_the_cause(site):
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_an_order_that_arrives_again_changes_nothing(shop, restarts):
-    order = Ask(ticket=ask(shop, Ask()).ticket, order=WITHDRAW)
+    order = OrderRequest(ticket=ask(shop, OrderRequest()).ticket, order=WITHDRAW)
     ask(shop, order)
     assert "web" in shop.maintenance("n2")
     change(shop, "n2", enable=False, wait=False).result()
@@ -91,7 +91,7 @@ def test_an_order_that_arrives_again_changes_nothing(shop, restarts):
 
 
 def test_a_ticket_is_good_only_between_its_two_members_and_for_a_short_time(shop):
-    order = Ask(ticket=ask(shop, Ask()).ticket, order=WITHDRAW)
+    order = OrderRequest(ticket=ask(shop, OrderRequest()).ticket, order=WITHDRAW)
     assert ask(shop, order, member="n1").error
     assert ask(shop, order, on="n1").error
     shop.cluster.run(TICKET_TIME)
