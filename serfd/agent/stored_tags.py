@@ -16,15 +16,15 @@ lazy from serfd.protocol.serf.node import Node
 _Change = dict[str, str | None]
 """The new value of each tag that it names; None deletes the tag."""
 
-_WITHDRAWAL_RANKS = {"critical": 1, "maint": 2}
+_OUT_OF_SERVICE_RANKS = {"critical": 1, "maint": 2}
 """The values of the tag `health` that take a node out of service, and how firmly."""
 
 
 class StoredTags:
     """Stores a change before it gossips it, so that a change that fails has had no effect.
 
-    The exception is a *withdrawal*, which takes the node out of service or only deletes tags. It is
-    gossiped first, because a disk that is full or hangs must not hold it back.
+    The exception is an urgent change, which takes the node out of service or only deletes tags. It
+    is gossiped first, because a disk that is full or hangs must not hold it back.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class StoredTags:
         if not self._has_file:
             return self._announce(tags, delete)
         change: _Change = {**dict.fromkeys(delete), **tags}
-        if store_first and not _is_withdrawal(self._planned_tags(), change):
+        if store_first and not _is_urgent(self._planned_tags(), change):
             work = self._store_and_announce(change)
         else:
             work = self._announce_and_store(change)
@@ -109,10 +109,12 @@ class StoredTags:
         await gathered([announced, self.file.commit()])
 
 
-def _is_withdrawal(before: Mapping[str, str], change: _Change) -> bool:
-    """Whether a change raises the node's rank of withdrawal, or keeps it and only deletes."""
+def _is_urgent(before: Mapping[str, str], change: _Change) -> bool:
+    """Whether a change takes the node further out of service, or else only deletes tags."""
     after = _changed(before, change)
-    was, will_be = (_WITHDRAWAL_RANKS.get(tags.get("health", ""), 0) for tags in (before, after))
+    was, will_be = (
+        _OUT_OF_SERVICE_RANKS.get(tags.get("health", ""), 0) for tags in (before, after)
+    )
     return will_be > was or (will_be == was and after.items() < before.items())
 
 

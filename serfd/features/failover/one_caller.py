@@ -27,7 +27,7 @@ from serfd.features.failover.election.owners import Owners
 from serfd.features.failover.leases.lease_problems import GRACE, PLUGINS_START
 from serfd.features.failover.resources.fitness import GivingUp
 from serfd.features.services.drain.drain_state import MaintenanceChange
-from serfd.features.services.drain.rounds import ROUND_INTERVAL
+from serfd.features.services.drain.polls import ASK_INTERVAL
 from serfd.features.toolkit.run_progress import RunProgress
 from serfd.features.toolkit.serial_calls import SerialCalls
 from serfd.plugin_host.api.plugin_agent import PluginAgent
@@ -170,7 +170,7 @@ class OneCaller:
             if (answer.why, answer.is_stuck) != (last.why, last.is_stuck):
                 change.explain(answer.why, is_stuck=answer.is_stuck)
             last = answer
-            await self._progress.changes.wait(ROUND_INTERVAL)
+            await self._progress.changes.wait(ASK_INTERVAL)
 
     # The lease.
 

@@ -188,10 +188,10 @@ async def event_and_wait(
 
     async def send(wait: EventWait, report: _Report) -> UserEvent:
         sent_at = int(session.agent.wall_clock() * 1e9)
-        receipt = {"SentAt": sent_at, "Counted": wait.member_count}
+        identity = {"SentAt": sent_at, "Counted": wait.member_count}
         event = await wait.send(payload, coalesce=coalesce)
         # A handler may be about to restart this daemon. With these, the client can ask the next.
-        report({"Type": "progress", "Counts": {}, "LTime": event.ltime, **receipt})
+        report({"Type": "progress", "Counts": {}, "LTime": event.ltime, **identity})
         return event
 
     await _follow(event_survey, session, name, plugin, nanoseconds, send)

@@ -84,7 +84,7 @@ class _BallotCause(NamedTuple):
     has_leftovers: bool
     """Whether voters still keep requests of this member's earlier sessions, which it may end."""
     was_too_early: bool
-    """Whether the bid has reached a voter before the last holder's withdrawal did."""
+    """Whether the bid has reached a voter before the last holder's give-back did."""
 
 
 class LeaseState:
@@ -414,7 +414,7 @@ class LeaseState:
         return self.known.view.may_begin and self.is_wanted
 
     def _was_too_early(self) -> bool:
-        """Whether the bid has reached a voter before the last holder's withdrawal did."""
+        """Whether the bid has reached a voter before the last holder's give-back did."""
         return self.phase is Phase.BIDDING and self.succession.has_overtaken_give_back()
 
     # Ballots.

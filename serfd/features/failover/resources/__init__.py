@@ -23,5 +23,4 @@ Words, besides those of `serfd.features.failover`:
     test          one run of `check` and one *look* at the unit, with `systemctl show`
     run           of a unit: from a start to its end
     attempt       a start of a unit that has not come up
-    reader        any object that stands for a caller of the bus; each follows one unit at a time
 """

@@ -43,24 +43,24 @@ class UnitBus(Protocol):
         self._parser = Parser()
         self._serials = count(1)
         self._followed: dict[object, tuple[str, UnitRuns]] = {}
-        """For each reader, the object path and the runs of its unit."""
+        """For each subscriber, the object path and the runs of its unit."""
         self._connecting = ClientCreator(reactor, lambda: self).connectUNIX(SOCKET)
         self._connecting.addErrback(self.connectionLost)
 
-    def follow(self, reader: object, unit: str) -> UnitRuns:
-        """Follow a unit in place of the reader's previous one, and return its runs."""
+    def follow(self, subscriber: object, unit: str) -> UnitRuns:
+        """Follow a unit in place of the subscriber's previous one, and return its runs."""
         label = re.sub(r"^\d|[^A-Za-z0-9]", lambda match: f"_{ord(match[0]):02x}", unit)
         path = f"{_ROOT}/unit/{label}"
-        before = self._followed.get(reader)
+        before = self._followed.get(subscriber)
         if before is None or before[0] != path:
-            self.drop(reader)
-            self._followed[reader] = path, UnitRuns()
+            self.drop(subscriber)
+            self._followed[subscriber] = path, UnitRuns()
             self._send(message_bus.AddMatch(_rule(path)))
-        return self._followed[reader][1]
+        return self._followed[subscriber][1]
 
-    def drop(self, reader: object) -> None:
-        """Stop following a reader's unit. The bus counts equal rules, so others keep theirs."""
-        if followed := self._followed.pop(reader, None):
+    def drop(self, subscriber: object) -> None:
+        """Stop following a subscriber's unit. The bus counts equal rules, so others keep theirs."""
+        if followed := self._followed.pop(subscriber, None):
             self._send(message_bus.RemoveMatch(_rule(followed[0])))
 
     def close(self) -> None:

@@ -18,8 +18,8 @@ class UnitSignals:
         self._has_logged = False
         agent.at_stop(self._stop)
 
-    def follow(self, reader: object, unit: str) -> "UnitRuns | None":
-        """Follow a unit for a reader until `drop`; return what the present connection knows."""
+    def follow(self, subscriber: object, unit: str) -> "UnitRuns | None":
+        """Follow a unit for a subscriber until `drop`; return what the present connection knows."""
         if self._may_connect and (self._bus is None or self._bus.is_closed):
             try:  # only a daemon that holds a unit spends memory on jeepney
                 from serfd.features.failover.resources.unit_bus import UnitBus
@@ -28,12 +28,12 @@ class UnitSignals:
                 self._log_once(str(error))
             else:
                 self._bus = UnitBus(self._agent.reactor, self._log_once)
-        return None if self._bus is None else self._bus.follow(reader, unit)
+        return None if self._bus is None else self._bus.follow(subscriber, unit)
 
-    def drop(self, reader: object) -> None:
-        """Stop following a reader's unit, and forget its runs."""
+    def drop(self, subscriber: object) -> None:
+        """Stop following a subscriber's unit, and forget its runs."""
         if self._bus is not None:
-            self._bus.drop(reader)
+            self._bus.drop(subscriber)
 
     def _log_once(self, reason: str) -> None:
         if not self._has_logged:

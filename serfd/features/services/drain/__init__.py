@@ -1,8 +1,8 @@
 """Drains: puts instances into maintenance, and waits until no member sends them requests.
 
 To drain a whole node, `DrainWait` first waits until no member counts on it to take over a resource.
-It asks the peers whether their instances stay (`PeerRound`), withdraws its `DrainTarget`, and asks
-the readers to confirm (`ReaderRound`). A forced drain begins with the withdrawal.
+It asks the peers whether their instances stay (`PeerPoll`), withdraws its `DrainTarget`, and asks
+the readers to confirm (`ReaderPoll`). A forced drain begins with the withdrawal.
 docs/spec/draining.md has the protocol.
 
 On a reader, `Readers` waits for the `RunProgress` of each generated file and each `keep_in_step`.
@@ -15,7 +15,6 @@ Words:
     peer         another member with the same service
     claim        a wait's notice that it is about to withdraw its target, so that two drains do not
                  count on each other
-    round        collects the peers' answers about a service, or the readers' about an instance
     request      the `Apply` that a wait repeats to a reader. Each affected plugin there gets a
                  *job* for it, and the member answers with their `Progress`.
     stuck        a job whose reader keeps the instance on purpose, for example as the last one

@@ -17,7 +17,7 @@ from serfd.agent.view.watches import Watches
 from serfd.events import Member, Service, Status, Trust, health_in
 from serfd.features.services.checks.verdict import one_line
 from serfd.features.services.drain.drain_state import MEMBER_LIST
-from serfd.features.services.drain.rounds import RENEWAL
+from serfd.features.services.drain.polls import RENEWAL
 from serfd.features.services.node_health import MAINTENANCE
 from serfd.protocol.wire.drain_messages import READS_ALL, Apply, Outcome, Progress, encode_trailer
 from serfd.system.timer import Timer

@@ -15,7 +15,7 @@ from serfd.system.tasks import Tasks
 
 POLL_INTERVAL = 0.2
 """Seconds between an answer about an order's progress and the next question."""
-SILENT_ROUNDS_MAX = 8
+UNANSWERED_MAX = 8
 """Questions in a row that a member may leave unanswered during its wait."""
 ORDER_SIZE_MAX = 1024
 """Bytes of an order, which must fit into a packet."""
@@ -74,10 +74,10 @@ async def _follow(
 ) -> DrainState:
     """Repeat the order, which begins only once, until its state is final."""
     shown = None
-    silent_rounds = 0
-    while silent_rounds < SILENT_ROUNDS_MAX:
+    unanswered = 0
+    while unanswered < UNANSWERED_MAX:
         reply = await orders.topic.ask(member, ask)
-        silent_rounds = silent_rounds + 1 if isinstance(reply, NoAnswer) else 0
+        unanswered = unanswered + 1 if isinstance(reply, NoAnswer) else 0
         if isinstance(reply, Reply):
             _raise_error(member, reply)
             state = reply.state

@@ -23,12 +23,12 @@ from serfd.events import Event, MemberEvent, Status, health_in
 from serfd.features.services.checks.verdict import one_line
 from serfd.features.services.drain.context import DrainContext
 from serfd.features.services.drain.drain_state import DrainState, ShowProgress, Stage
-from serfd.features.services.drain.rounds import (
+from serfd.features.services.drain.polls import (
     BURST_MAX,
     RENEWAL,
     SILENT,
-    PeerRound,
-    ReaderRound,
+    PeerPoll,
+    ReaderPoll,
 )
 from serfd.features.services.drain.target import DrainTarget
 from serfd.features.services.node_health import MAINTENANCE
@@ -74,9 +74,9 @@ class DrainWait:
         self._shown: DrainState | None = None
         self._shown_at = self._stage_began = -inf
         self._stage: Stage | None = None
-        self._peer_rounds: dict[str, PeerRound] = {}
-        self._ungranted_rounds: set[PeerRound] = set()
-        self._reader_rounds: dict[Apply, ReaderRound] = {}
+        self._peer_polls: dict[str, PeerPoll] = {}
+        self._ungranted_polls: set[PeerPoll] = set()
+        self._reader_polls: dict[Apply, ReaderPoll] = {}
         self._kept_resources: list[str] | None = []
         """A sentence for each resource that the drained node could not hand over to another member;
         None while the handover is under way."""
@@ -152,7 +152,7 @@ class DrainWait:
 
     def progressed(self, member: str, progress: Progress) -> None:
         """Record a member's unprompted report of how far it has applied this drain or return."""
-        for apply, readers in self._reader_rounds.items():
+        for apply, readers in self._reader_polls.items():
             # One wait asks anew if its instance fails and recovers during the return. The
             # incarnation keeps a report about the first return from counting for the second.
             if (apply.wait, apply.incarnation) == (progress.wait, progress.incarnation):
@@ -177,30 +177,30 @@ class DrainWait:
         self,
         member: str,
         message: wire.Message,
-        round_: PeerRound | ReaderRound,
+        poll: PeerPoll | ReaderPoll,
         *,
         interval: float = INTERVAL,
     ) -> None:
         async def ask() -> None:
             answer = await self._context.ask(member, message, interval=interval)
-            round_.answered(member, answer)
-            self._wake_if_done(round_)
+            poll.answered(member, answer)
+            self._wake_if_done(poll)
 
         _ = self._open_questions.start(ask(), "Asking a member about a drain")
 
-    def _wake_if_done(self, round_: PeerRound | ReaderRound) -> None:
-        """Wake the sleeping drain if the answer that `round_` has just received may let it go on.
+    def _wake_if_done(self, poll: PeerPoll | ReaderPoll) -> None:
+        """Wake the sleeping drain if the answer that `poll` has just received may let it go on.
 
         There may be thousands of answers. So a reader's answer wakes the wait only when all readers
-        have confirmed, and a round of peers that allows the drain only when all rounds allow it.
+        have confirmed, and a poll of peers that allows the drain only when all polls allow it.
         """
-        if isinstance(round_, ReaderRound):
-            # The round that began last usually ends last.
-            rounds = reversed(self._reader_rounds.values())
-            is_due = not any(readers.waiting for readers in rounds)
-        elif round_.is_granted:
-            self._ungranted_rounds.discard(round_)
-            is_due = not self._ungranted_rounds
+        if isinstance(poll, ReaderPoll):
+            # The poll that began last usually ends last.
+            polls = reversed(self._reader_polls.values())
+            is_due = not any(readers.waiting for readers in polls)
+        elif poll.is_granted:
+            self._ungranted_polls.discard(poll)
+            is_due = not self._ungranted_polls
         else:
             is_due = True  # The answer may mean that the drain must be refused.
         if is_due:
@@ -241,11 +241,11 @@ class DrainWait:
             if instance.is_healthy
         }
         for service in sorted(services) if keep else ():
-            self._peer_rounds[service] = peers = PeerRound(node.name, keep)
+            self._peer_polls[service] = peers = PeerPoll(node.name, keep)
             # This node's instances outside the target count too, and need no question.
             peers.answered(node.name, self._context.count(service, without=self.number))
         version = None
-        while open_rounds := {k: v for k, v in self._peer_rounds.items() if not v.is_granted}:
+        while open_polls := {k: v for k, v in self._peer_polls.items() if not v.is_granted}:
             waiting = {node.name: node.trust.reason}
             # While the member list is being completed, as after a start, it may lack the very peers
             # that stay. The drain then waits, rather than being refused.
@@ -253,28 +253,26 @@ class DrainWait:
                 if version != node.members_version:
                     version = node.members_version
                     self._list_instances()
-                waiting = self._ask_peers(open_rounds, keep)
-            self._ungranted_rounds = {
-                round_ for round_ in open_rounds.values() if not round_.is_granted
-            }
-            if self._ungranted_rounds:
+                waiting = self._ask_peers(open_polls, keep)
+            self._ungranted_polls = {poll for poll in open_polls.values() if not poll.is_granted}
+            if self._ungranted_polls:
                 await self._pause("peers", waiting)
 
     def _list_instances(self) -> None:
-        """Tell each round of peers how many healthy instances gossip shows on each member."""
-        # A round counts only the answers of listed members, so this node is always listed.
-        listed = {name: Counter({self._node.name: 0}) for name in self._peer_rounds}
+        """Tell each poll of peers how many healthy instances gossip shows on each member."""
+        # A poll counts only the answers of listed members, so this node is always listed.
+        listed = {name: Counter({self._node.name: 0}) for name in self._peer_polls}
         for instance in self._context.catalog.instances(self._node.members()):
             counts = listed.get(instance.service.name.lower())
             if counts is not None and instance.is_healthy:
                 counts[instance.member.name] += 1
-        for service, peers in self._peer_rounds.items():
+        for service, peers in self._peer_polls.items():
             peers.healthy_by_gossip = listed[service]
 
-    def _ask_peers(self, rounds: Mapping[str, PeerRound], keep: int) -> dict[str, str]:
+    def _ask_peers(self, polls: Mapping[str, PeerPoll], keep: int) -> dict[str, str]:
         """Ask the peers that are due; return the awaited ones with reasons, or raise a refusal."""
         waiting: dict[str, str] = {}
-        for service, peers in rounds.items():
+        for service, peers in polls.items():
             if peers.is_refused:
                 raise LastInstance(self._refusal(service, keep))
             for member in () if peers.is_granted else peers.to_ask(self._now):
@@ -368,12 +366,12 @@ class DrainWait:
         incarnation = node.incarnation(node.name)
         # Set only for the drain of a whole service: readers must then see all of it withdrawn.
         service = target.scope.service if is_withdrawn else ""
-        self._reader_rounds = {}
+        self._reader_polls = {}
         for instance in target.ids_to_confirm(is_withdrawn=is_withdrawn):
             # A reader's `Progress` names no instance, so each instance needs a number of its own.
-            number = node.random.getrandbits(63) if self._reader_rounds else self.number
+            number = node.random.getrandbits(63) if self._reader_polls else self.number
             apply = Apply(number, incarnation, instance, is_withdrawn, service)
-            self._reader_rounds[apply] = ReaderRound(is_forced=is_forced)
+            self._reader_polls[apply] = ReaderPoll(is_forced=is_forced)
         names = {covered.service.name for covered in target.instances()} | {target.scope.service}
         # Each member gossips hashes of the services that it reads, in a trailer after its tags.
         hashes = wire.hashes_of(names - {""})
@@ -383,13 +381,11 @@ class DrainWait:
                 target.check_withdrawn()
             if version != node.members_version:
                 version = node.members_version
-                for readers in self._reader_rounds.values():
+                for readers in self._reader_polls.values():
                     readers.update(self._members(hashes, decode))
             is_burst = self._ask_readers()
             waiting = {
-                k: why
-                for round_ in self._reader_rounds.values()
-                for k, why in round_.waiting.items()
+                k: why for poll in self._reader_polls.values() for k, why in poll.waiting.items()
             }
             # While resources are being handed over, this node counts as one more awaited member.
             if self._kept_resources is None:
@@ -410,7 +406,7 @@ class DrainWait:
     def _ask_readers(self) -> bool:
         """Ask a batch of readers for their progress; return whether more may be left to ask."""
         count = 0
-        for apply, readers in self._reader_rounds.items():
+        for apply, readers in self._reader_polls.items():
             for member in readers.to_ask(self._now) if count < BURST_MAX else ():
                 # A reader that left the last question unanswered gets its copies at the slow pace.
                 interval = RENEWAL if member in readers.silent else INTERVAL
@@ -500,12 +496,10 @@ class DrainWait:
         return outcome
 
     def _state(self, stage: Stage, waiting: Mapping[str, str]) -> DrainState:
-        rounds = self._reader_rounds.values()
-        # There is a round for each instance, and a reader must have confirmed in all of them.
-        confirmed = sorted(
-            set.intersection(*(round_.confirmed for round_ in rounds)) if rounds else ()
-        )
-        unconfirmed = {name: why for round_ in rounds for name, why in round_.unconfirmed.items()}
+        polls = self._reader_polls.values()
+        # There is a poll for each instance, and a reader must have confirmed in all of them.
+        confirmed = sorted(set.intersection(*(poll.confirmed for poll in polls)) if polls else ())
+        unconfirmed = {name: why for poll in polls for name, why in poll.unconfirmed.items()}
         if waiting:
             text = f"waiting for {_named(waiting)}"
         elif stage == "delay":

@@ -1,4 +1,4 @@
-"""The two rounds of questions in a drain: pure classes that say whom to ask, and what follows.
+"""The two polls of other members in a drain: pure classes that say whom to ask, and what follows.
 
 `DrainWait` sends the questions.
 """
@@ -12,7 +12,7 @@ from serfd.agent.asking import INTERVAL, QUICK_REPEATS, NoAnswer
 from serfd.events import Status
 from serfd.protocol.wire.drain_messages import Counted, Message, Outcome, Progress
 
-ROUND_INTERVAL = INTERVAL
+ASK_INTERVAL = INTERVAL
 """Seconds until more peers are asked, and until a reader is asked for the second time."""
 RENEWAL = QUICK_REPEATS * INTERVAL
 """Seconds between later questions to a reader: the slow pace of any question's repetitions."""
@@ -25,7 +25,7 @@ SILENT = "no answer yet"
 """The reason to wait for a member that has said nothing."""
 
 
-class PeerRound(Struct, eq=False):
+class PeerPoll(Struct, eq=False):
     """Counts the instances of one service that stay if this node drains its own.
 
     `me` is this node's name, and `keep` the number of instances that must stay.
@@ -82,7 +82,7 @@ class PeerRound(Struct, eq=False):
         """
         if now < self._due:
             return []
-        self._due = now + ROUND_INTERVAL
+        self._due = now + ASK_INTERVAL
         doubtful = [
             name
             for name in self.healthy_by_gossip
@@ -108,7 +108,7 @@ class PeerRound(Struct, eq=False):
         return answer.staying + answer.claimed if name > self._me else answer.staying
 
 
-class ReaderRound(Struct, eq=False, kw_only=True):
+class ReaderPoll(Struct, eq=False, kw_only=True):
     """Knows which members have applied one change.
 
     `is_forced`: do not wait for a reader that keeps its list on purpose.
@@ -197,7 +197,7 @@ class ReaderRound(Struct, eq=False, kw_only=True):
         idle = (name for name in self.waiting if name not in self._open_questions)
         due = [name for name in idle if self._due.get(name, -inf) <= now][:BURST_MAX]
         for name in due:
-            self._due[name] = now + (RENEWAL if name in self._due else ROUND_INTERVAL)
+            self._due[name] = now + (RENEWAL if name in self._due else ASK_INTERVAL)
         self._open_questions.update(due)
         return due
 
