@@ -75,11 +75,11 @@ def test_top_shows_them_too_with_the_end_of_a_warning_and_hides_the_tag_of_servi
     answers = HELLO + reply(2) + replies(3, STATS, MEMBERS, INSTANCES, REPORT)
     with RecordedAgent(answers, hangs_up=True) as agent:
         client = Connection(agent.address)
-        follower = AgentPoller(client, interval=0.01)
-        follower.start()
-        follower.join(60)
+        poller = AgentPoller(client, interval=0.01)
+        poller.start()
+        poller.join(60)
         client.close()
-    lines = lines_of(page(follower.view, width=80, height=24, first=0, silence=0, coloured=False))
+    lines = lines_of(page(poller.view, width=80, height=24, first=0, silence=0, coloured=False))
     assert lines[3].startswith("Warning: /etc/lb.cfg: its reload failed")
     assert lines[5].endswith("taken")
     assert lines[6:10] == ROWS

@@ -16,6 +16,5 @@ Words:
     gap        instances that have vanished from a member, but may return. Later they are *lost*.
     present    an instance that is healthy, withdrawn, or in a gap
     planned    an instance that is present only because of maintenance, but not of a failed deploy
-    census     the count of a service's instances by these states
     record     what is remembered of an expected service, also across a restart
 """

@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from serfd.agent.outages.outage import UNMET, Outage
-from serfd.agent.outages.presence import REMEMBERED_MAX, Census, Gap
+from serfd.agent.outages.presence import REMEMBERED_MAX, Gap, InstanceCounts
 from serfd.base.problem_ids import due_to_any, problem_id
 from serfd.base.problems import NodeProblem, printable
 from serfd.base.text import some_names
@@ -48,7 +48,7 @@ class ServiceRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def judged(
     record: ServiceRecord,
-    census: Census,
+    counts: InstanceCounts,
     broken: Collection[Outage],
     *,
     expected: int,
@@ -60,22 +60,22 @@ def judged(
     `broken` are the outages of its instances. Until `starts_until`, it may not have started yet.
     """
     # A service that serves starts afresh: only where it runs is remembered.
-    if census.healthy:
-        return ServiceRecord(expected=expected, last=_first_remembered(census.healthy))
+    if counts.healthy:
+        return ServiceRecord(expected=expected, last=_first_remembered(counts.healthy))
     last = record.last
     # With web = 3, draining all three instances is planned. If one is drained and two vanish, it is
     # not. Nor is it if the last healthy one was on a member without planned work.
-    is_covered = census.planned.total() >= expected
-    is_planned = is_covered and all(census.planned[member] for member in last) and not broken
+    is_covered = counts.planned.total() >= expected
+    is_planned = is_covered and all(counts.planned[member] for member in last) and not broken
     # Starting a reboot or a deploy does not end an outage. Only a person does, by taking out all
     # members in `last`, or by changing the expected number to one that the planned work covers.
     stays_down = record.is_down and record.expected == expected
-    if is_planned and (not stays_down or (last and census.taken_out.issuperset(last))):
+    if is_planned and (not stays_down or (last and counts.taken_out.issuperset(last))):
         return ServiceRecord(expected=expected, last=last)
     # The grace is fixed at the first look that finds the service neither serving nor excused.
     down_at = record.down_at
     if down_at is None:
-        down_at = max(now, census.restarts_until, starts_until)
+        down_at = max(now, counts.restarts_until, starts_until)
     # If instances are down, their own grace (`is_pending`) decides instead of `down_at`.
     is_due = not all(outage.is_pending for outage in broken) if broken else now >= down_at
     if is_down := record.is_down or is_due:
@@ -85,15 +85,19 @@ def judged(
 
 
 def shortage(
-    service: str, expected: int, census: Census, broken: Collection[Outage], losers: Collection[str]
+    service: str,
+    expected: int,
+    counts: InstanceCounts,
+    broken: Collection[Outage],
+    losers: Collection[str],
 ) -> NodeProblem:
     """Return the problem that a service has too few instances.
 
     `broken` are the outages of its instances. If they explain the whole shortage, the problem names
     one of them as its cause (`due_to`). `losers` are the members that have lost an instance.
     """
-    cause = f"{service} has {census.present} of {expected} expected instances"
-    if withdrawn := census.withdrawn.total():
+    cause = f"{service} has {counts.present} of {expected} expected instances"
+    if withdrawn := counts.withdrawn.total():
         cause += f", {withdrawn} of them in maintenance"
     down = Counter(outage.member for outage in broken)
     if names := sorted(name for name in losers if name not in down):
@@ -103,7 +107,7 @@ def shortage(
     due_to = ""
     # Would the number be met if the broken instances worked? The instance of a member that has just
     # failed is both down and awaited, so it is present already and is not added again.
-    if census.present + (down - census.awaited).total() >= expected:
+    if counts.present + (down - counts.awaited).total() >= expected:
         first = min(broken, key=attrgetter("key"))
         if first.since is None:  # its member runs
             due_to = problem_id(first.kind, first.problem.subject)

@@ -51,7 +51,7 @@ class _ServiceState(Struct):
 
 
 @dataclass
-class Census:
+class InstanceCounts:
     """The instances of one service at one moment. The counters are by member."""
 
     healthy: Counter[str] = field(default_factory=Counter)
@@ -65,7 +65,7 @@ class Census:
     restarts_until: float = -inf
     """Until when an instance that was healthy when it vanished may only be restarting."""
     valid_until: float = inf
-    """When time alone will change the census."""
+    """When time alone will change the counts."""
 
     @property
     def present(self) -> int:
@@ -145,8 +145,8 @@ class Presence(Struct, eq=False):
         missing: Mapping[str, Member],
         now: float,
         return_timeout: float,
-    ) -> Census:
-        """Return the census of a service, and turn its expired gaps into losses.
+    ) -> InstanceCounts:
+        """Count the instances of a service, and turn its expired gaps into losses.
 
         `missing` are the members that have failed or are rebooting, and `away` are the service's
         instances on them that count as in maintenance.
@@ -165,20 +165,20 @@ class Presence(Struct, eq=False):
             return service in marked and not is_out(name)
 
         state = self._services[service]
-        census = Census()
+        counts = InstanceCounts()
         with_own_maintenance = set()
         for name, on_member in state.by_member.items():
-            census.healthy[name] = on_member.healthy
-            census.withdrawn[name] = on_member.withdrawn
+            counts.healthy[name] = on_member.healthy
+            counts.withdrawn[name] = on_member.withdrawn
             if on_member.has_own_maintenance:
                 with_own_maintenance.add(name)
         for instance in away:
-            census.withdrawn[instance.member.name] += 1
+            counts.withdrawn[instance.member.name] += 1
             if instance.service.health == "maint":
                 with_own_maintenance.add(instance.member.name)
-        census.healthy = +census.healthy  # The unary plus drops the members with a count of 0.
-        census.withdrawn = +census.withdrawn
-        planned = census.withdrawn.copy()
+        counts.healthy = +counts.healthy  # The unary plus drops the members with a count of 0.
+        counts.withdrawn = +counts.withdrawn
+        planned = counts.withdrawn.copy()
         for name, gap in list(state.gaps.items()):
             # An instance that vanished during maintenance gets as long as a reboot or a deploy may
             # take, and has no limit while a person keeps its member in maintenance.
@@ -189,30 +189,30 @@ class Presence(Struct, eq=False):
                 _record_loss(state, name, state.gaps.pop(name).present)
                 continue
             # Instances that the member still has, or has again, must not count twice.
-            awaited = max(0, gap.present - census.healthy[name] - census.withdrawn[name])
-            census.awaited[name] = awaited
-            census.valid_until = min(census.valid_until, until)
+            awaited = max(0, gap.present - counts.healthy[name] - counts.withdrawn[name])
+            counts.awaited[name] = awaited
+            counts.valid_until = min(counts.valid_until, until)
             if gap.was_withdrawn:
                 planned[name] += awaited
             else:
-                census.restarts_until = max(census.restarts_until, until)
+                counts.restarts_until = max(counts.restarts_until, until)
         for name, at in list(state.rebooted_at.items()):
             if now >= at + return_timeout:
                 del state.rebooted_at[name]
             else:
-                census.valid_until = min(census.valid_until, at + return_timeout)
+                counts.valid_until = min(counts.valid_until, at + return_timeout)
         # If a person takes out a member that has lost its instance, the instance counts as planned,
         # though not as present. That lets the person end the outage of the service.
         planned |= Counter({name: had for name, had in state.lost.items() if is_out(name)})
-        census.planned.update(
+        counts.planned.update(
             {name: n for name, n in planned.items() if not has_failed_deploy(name)}
         )
         # Maintenance that an instance has inherited from a reboot is not a person's decision.
         with_own_maintenance -= state.rebooted_at.keys()
-        census.taken_out = {
-            name for name in census.planned if name in with_own_maintenance or is_out(name)
+        counts.taken_out = {
+            name for name in counts.planned if name in with_own_maintenance or is_out(name)
         }
-        return census
+        return counts
 
 
 def is_taken_out(member: Member) -> bool:

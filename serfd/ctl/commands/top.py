@@ -68,8 +68,8 @@ def top(given: Parsed) -> str:
             "For scripts: serfctl status -format json, serfctl members -watch."
         )
     client = connect(given, "")
-    follower = AgentPoller(client)
-    follower.start()
+    poller = AgentPoller(client)
+    poller.start()
     keyboard = sys.stdin.fileno()
     before = termios.tcgetattr(keyboard)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -77,7 +77,7 @@ def top(given: Parsed) -> str:
         tty.setcbreak(keyboard)
         _forbid_suspending(keyboard)
         say(_ENTER_FULL_SCREEN)
-        _show(follower, keyboard)
+        _show(poller, keyboard)
     except KeyboardInterrupt:
         pass
     except ConnectionClosed:
@@ -85,7 +85,7 @@ def top(given: Parsed) -> str:
     finally:
         say(_LEAVE_FULL_SCREEN)
         termios.tcsetattr(keyboard, termios.TCSAFLUSH, before)
-        follower.stop()
+        poller.stop()
         client.close()
     return ""
 
@@ -97,17 +97,17 @@ def _forbid_suspending(keyboard: int) -> None:
     termios.tcsetattr(keyboard, termios.TCSANOW, mode)
 
 
-def _show(follower: AgentPoller, keyboard: int) -> None:
-    """Draw until q is pressed. Raises the follower's error if it has one."""
+def _show(poller: AgentPoller, keyboard: int) -> None:
+    """Draw until q is pressed. Raises the poller's error if it has one."""
     coloured = wants_colour()
     first = 0
     drawn: tuple[str, int, int] | None = None
-    while follower.is_alive():
+    while poller.is_alive():
         # A terminal that does not know its size reports 0.
         width, height = os.get_terminal_size()
         width = width or 80
         height = height or 24
-        silence = monotonic() - follower.answered
+        silence = monotonic() - poller.answered
         write = partial(
             page,
             width=width,
@@ -116,7 +116,7 @@ def _show(follower: AgentPoller, keyboard: int) -> None:
             silence=silence if silence > SILENCE_SHOWN else 0,
             coloured=coloured,
         )
-        text = render(write, follower.view)
+        text = render(write, poller.view)
         if (text, width, height) != drawn:
             drawn = text, width, height
             # Every line is cleared, also those below the text.
@@ -128,9 +128,9 @@ def _show(follower: AgentPoller, keyboard: int) -> None:
                 return
             first += sum(keys.count(key) * step for key, step in _LINE_KEYS.items())
             first += sum(keys.count(key) * step for key, step in _PAGE_KEYS.items()) * (height // 3)
-            first = max(0, min(first, len(follower.view.members) - 1 if follower.view else 0))
-    if follower.error is not None:
-        raise follower.error
+            first = max(0, min(first, len(poller.view.members) - 1 if poller.view else 0))
+    if poller.error is not None:
+        raise poller.error
 
 
 class LastAnswer(NamedTuple):

@@ -154,15 +154,15 @@ def test_the_members_are_requested_again_only_after_a_change(monkeypatch):
     ]  # fmt: skip
     with RecordedAgent(b"".join(answers), hangs_up=True) as agent:
         client = Connection(agent.address)
-        follower = AgentPoller(client, interval=0.05)
-        follower.start()
-        follower.join(LIMIT)
+        poller = AgentPoller(client, interval=0.05)
+        poller.start()
+        poller.join(LIMIT)
         client.close()
-    assert isinstance(follower.error, ConnectionClosed)
+    assert isinstance(poller.error, ConnectionClosed)
     assert agent.received.count(b"\xa7members") == 3
-    assert follower.view is not None
-    assert [member["Name"] for member in follower.view.members] == ["n1"]
-    (line,) = follower.view.changes
+    assert poller.view is not None
+    assert [member["Name"] for member in poller.view.members] == ["n1"]
+    (line,) = poller.view.changes
     assert line.split()[1:] == ["join", "n2", "10.0.0.1:1"]
 
 
@@ -173,11 +173,11 @@ def test_the_state_includes_the_owners_if_the_agent_knows_them():
     answers = [HELLO, reply(2), reply(3, "", figures), reply(4, "", {"Members": []})]
     with RecordedAgent(b"".join(answers) + reply(5, "", listed), hangs_up=True) as agent:
         client = Connection(agent.address)
-        follower = AgentPoller(client, interval=0)
-        follower.start()
-        follower.join(LIMIT)
+        poller = AgentPoller(client, interval=0)
+        poller.start()
+        poller.join(LIMIT)
         client.close()
-    assert ("Owners:", "queue unheld, backup on db2") in follower.view.state
+    assert ("Owners:", "queue unheld, backup on db2") in poller.view.state
 
 
 def test_the_state_includes_the_health_tag_and_what_was_dropped():
@@ -185,16 +185,16 @@ def test_the_state_includes_the_health_tag_and_what_was_dropped():
     answers = HELLO + reply(2) + reply(3, "", figures) + reply(4, "", {"Members": []})
     with RecordedAgent(answers, when=(b"stop", reply(5))) as agent:
         client = Connection(agent.address)
-        follower = AgentPoller(client, interval=LIMIT)
-        follower.start()
-        wait_for(lambda: follower.view)
-        follower.stop()
-        assert not follower.is_alive()
+        poller = AgentPoller(client, interval=LIMIT)
+        poller.start()
+        wait_for(lambda: poller.view)
+        poller.stop()
+        assert not poller.is_alive()
         client.close()
-    assert follower.error is None
+    assert poller.error is None
     assert agent.received.endswith(b"\x81\xa4Stop\x02")
-    assert follower.view is not None
-    assert follower.view.state[-2:] == [
+    assert poller.view is not None
+    assert poller.view.state[-2:] == [
         ("Health tag:", "passing"),
         ("Gossip:", "3 rumours wait; dropped: 4 broadcasts, 5 inputs"),
     ]

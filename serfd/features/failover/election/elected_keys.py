@@ -85,7 +85,7 @@ class ElectedKeys:
                 HELD if is_mine else RELEASED,
                 key.owner,
                 key.since,
-                hindrance=_WHY_UNMOVABLE,
+                why_unmovable=_WHY_UNMOVABLE,
                 minds_maintenance=self._minds_maintenance,
                 kept_because=self._why_kept(name, tags) if is_mine and self._is_drained else "",
             )

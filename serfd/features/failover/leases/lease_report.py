@@ -91,7 +91,7 @@ class LeaseReport:
             voters=known.view.voters,
             answering=self._answering(),
             witnesses=tuple(sorted(self._session.witnesses)),
-            hindrance=self._why_unmovable_here(members),
+            why_unmovable=self._why_unmovable_here(members),
             is_moved=is_moved,
             returns_to=first if returns else "",
             kept_because=self._why_kept() if now >= kept_at else "",

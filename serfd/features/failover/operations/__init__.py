@@ -8,11 +8,9 @@ Words:
 
     session      the number by which the daemon knows one lease object of a plugin
     witness      a voter that never holds
-    keeper       one of a resource's first voters, which list its outage besides its holder
     unfit        a candidate that takes only what nobody holds; its tag `unfit-NAME` says so
     follower     a resource that runs wherever another, its *leader*, does
     move         an operator's request that a chosen member take a resource
-    hindrance    why a resource cannot be moved to a member
     claim        the report `DECIDING`, by which a node that is about to be drained tells the others
                  not to count on it
     subject      the text by which problems name a resource

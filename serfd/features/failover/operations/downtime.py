@@ -24,8 +24,8 @@ INTERVAL = 1.0
 """Seconds between two looks at the resources that are down, or have a problem."""
 RELOAD = 5.0
 """Seconds for which a resource stays down without a lease, so that a reload ends no outage."""
-KEEPERS_MAX = 7
-"""The most keepers of a resource."""
+REPORTING_VOTERS_MAX = 7
+"""How many of a resource's first voters list its outage, besides its holder."""
 
 
 class Down(NamedTuple):
@@ -47,8 +47,8 @@ class ResourceFacts(NamedTuple):
     """The report of its own lease; None while it has none, as during a reload."""
     reported: str = ""
     """The kind of the outage that the lease or the holder reports itself; empty if none does."""
-    is_keeper: bool = False
-    """Whether this node is among the first `KEEPERS_MAX` voters."""
+    is_reporting_voter: bool = False
+    """Whether this node is among the first `REPORTING_VOTERS_MAX` voters."""
     may_run_elsewhere: bool = False
     """Whether another member has the lease, or enough voters are alive to have granted it."""
 
@@ -62,7 +62,7 @@ def next_down(down: Down | None, facts: ResourceFacts, now: float) -> Down | Non
     if report.state == HELD or report.is_taken_out:
         return None
     # It is an outage already. Remember that, for the time when the lease stops reporting it.
-    if facts.reported and facts.is_keeper:
+    if facts.reported and facts.is_reporting_voter:
         return _still_down(down, now, now, is_doubtful=facts.reported == "quorum")
     # This node holds it, and its start has failed.
     if report.outage_at is not None:
@@ -167,8 +167,8 @@ class Downtime:
     def _facts(self, report: ResourceReport | None, reported: str) -> ResourceFacts:
         if report is None:
             return ResourceFacts()
-        is_keeper = self._agent.name in report.voters[:KEEPERS_MAX]
-        return ResourceFacts(report, reported, is_keeper, self._may_run_elsewhere(report))
+        is_reporting_voter = self._agent.name in report.voters[:REPORTING_VOTERS_MAX]
+        return ResourceFacts(report, reported, is_reporting_voter, self._may_run_elsewhere(report))
 
     def _may_run_elsewhere(self, report: ResourceReport) -> bool:
         if report.holder:
@@ -180,7 +180,7 @@ class Downtime:
         """Tell the voters that the start fails here, or ask the holder whether it has succeeded."""
         subject = report.subject
         is_failing_here = report.outage_at is not None
-        members = report.voters[:KEEPERS_MAX] if is_failing_here else (report.holder,)
+        members = report.voters[:REPORTING_VOTERS_MAX] if is_failing_here else (report.holder,)
         others = [name for name in members if name != self._agent.name]
         self._subjects_being_asked.add(subject)
         try:

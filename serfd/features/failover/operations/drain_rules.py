@@ -15,10 +15,10 @@ from serfd.features.failover.operations.reports import (
     Reports,
     ResourceReport,
 )
-from serfd.features.services.drain.held_resources import BlockingMember
+from serfd.features.services.drain.held_resources import DrainObstacle
 
 
-def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[BlockingMember]:
+def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[DrainObstacle]:
     """Return the members that may count on this node as their successor.
 
     n1 is drained, and lets go because n2 would take over. If n2 were drained while n1 is still
@@ -44,14 +44,14 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Blo
     ]
     if deciding:  # of two drains at the same moment, the first by name goes first
         why = f"it is being drained too, and is a candidate for {own.subject}"
-        return [BlockingMember(name, why, keeps_claim=me < name) for name in deciding]
+        return [DrainObstacle(name, why, keeps_claim=me < name) for name in deciding]
     # This node has taken over already, or cannot for lack of a quorum: waiting would not help.
     if own.state in (HELD, TAKING) or len(set(own.voters).intersection(answering)) < own.quorum:
         return []
     # A member that is stopping the resource counts on a successor even without a drain, but is
     # then not waited for if its stop fails (`problem`).
     return [
-        BlockingMember(name, f"it is handing {own.subject} over to {me}", keeps_claim=False)
+        DrainObstacle(name, f"it is handing {own.subject} over to {me}", keeps_claim=False)
         for name, report in others.items()
         if report.drain == HANDING_OVER or (report.state == RELEASING and not report.problem)
     ]
@@ -82,4 +82,4 @@ def needed_vote(
 
 def _may_run(report: ResourceReport) -> bool:
     """Whether a member runs the resource, or nothing hinders it from taking that over."""
-    return not report.hindrance or report.state in (HELD, TAKING)
+    return not report.why_unmovable or report.state in (HELD, TAKING)

@@ -14,7 +14,7 @@ from serfd.agent.cluster_view import ClusterView
 from serfd.agent.view.watches import Watch
 from serfd.base.problems import NodeProblem, ProblemSlot
 from serfd.events import Status
-from serfd.features.failover.operations.downtime import KEEPERS_MAX
+from serfd.features.failover.operations.downtime import REPORTING_VOTERS_MAX
 from serfd.features.failover.operations.questions import ReportsQuestion, Survey
 from serfd.features.failover.operations.reports import FAILS, ResourceReport
 from serfd.system.tasks import Tasks
@@ -45,7 +45,7 @@ class _Failure:
     @property
     def informants(self) -> set[str]:
         """The members that can tell whether the resource works: its holder, and some voters."""
-        return {self.report.holder, *self.report.voters[:KEEPERS_MAX]}
+        return {self.report.holder, *self.report.voters[:REPORTING_VOTERS_MAX]}
 
     def show(self) -> None:
         """List the warning, in the holder's words for as long as those are true."""

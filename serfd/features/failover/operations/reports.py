@@ -49,7 +49,7 @@ class ResourceReport(Struct, frozen=True, array_like=True):
     # The voters that answer this member.
     answering: tuple[str, ...] = ()
     witnesses: tuple[str, ...] = ()
-    hindrance: str = ""
+    why_unmovable: str = ""
     """Why the resource cannot be moved to the member."""
     is_moved: bool = False
     """Whether the member holds because an operator has moved the resource to it."""

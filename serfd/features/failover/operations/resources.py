@@ -44,7 +44,7 @@ from serfd.features.failover.operations.reports import (
     conclude,
 )
 from serfd.features.member_names import check_alive, did_you_mean
-from serfd.features.services.drain.held_resources import BlockingMember
+from serfd.features.services.drain.held_resources import DrainObstacle
 from serfd.protocol.serf.own_tags import is_from_serf
 from serfd.system.net.wakeup import Wakeup
 lazy from serfd.agent.agent import Agent
@@ -143,7 +143,7 @@ class Resources:
             for listener in tuple(self._listeners.values()):
                 listener(Order(is_drained))
 
-    async def drain_obstacles(self) -> list[BlockingMember]:
+    async def drain_obstacles(self) -> list[DrainObstacle]:
         """Return the members that a drain of this node must wait for, because they count on it."""
         me = self._agent.name
         found, answering = await self._look_at_all(self._own_voters())
@@ -280,12 +280,12 @@ class Resources:
         """
         report = self._reports.get(session)
         move = (session, ask.move)
-        if report is None or report.hindrance:  # a follower always has a hindrance
+        if report is None or report.why_unmovable:  # a follower is always unmovable
             return report
         has_held = self._has_move_succeeded.get(move, False)
         if has_held and not report.is_moved:
             why = "had it and has let go, because of another move or a lost lease"
-            return replace(report, hindrance=f"{self._agent.name} {why}")
+            return replace(report, why_unmovable=f"{self._agent.name} {why}")
         self._has_move_succeeded.renew(move, has_held or report.is_moved)
         self._listeners[session](Order(self.is_drained, ask.chosen_for))
         return self._reports.get(session)  # the order may have changed it already
@@ -349,9 +349,9 @@ class Resources:
         # seconds.
         yet_to_start: ResourceReport | None = report
         while yet_to_start is not None:
-            # A hindrance does not matter if the target holds the resource already.
-            if report.hindrance and report.state != HELD:
-                raise CommandError(f"{failed}: {report.hindrance}")
+            # Why it cannot move does not matter if the target holds the resource already.
+            if report.why_unmovable and report.state != HELD:
+                raise CommandError(f"{failed}: {report.why_unmovable}")
             if agent.reactor.seconds() >= deadline:
                 why = _why_delayed(await self._look(yet_to_start, {to, *report.voters}), to)
                 why = why if yet_to_start is report else f"its follower {yet_to_start.name}: {why}"
@@ -456,9 +456,9 @@ class Resources:
 def _unfinished(moved: ResourceReport, reports: Iterable[ResourceReport]) -> ResourceReport | None:
     """Return what the target of a move has yet to start: the resource, or a follower of it."""
     # A target that held already must also have taken note of the move (`is_moved`), or it might
-    # hand the resource to a better candidate. With a hindrance it never will: the lease is
+    # hand the resource to a better candidate. If it is unmovable it never will: the lease is
     # not told of the move.
-    if moved.state != HELD or not (moved.is_moved or moved.hindrance):
+    if moved.state != HELD or not (moved.is_moved or moved.why_unmovable):
         return moved
     followers = [
         report

@@ -4,7 +4,7 @@ from collections.abc import Collection
 from typing import NamedTuple, Protocol
 
 
-class BlockingMember(NamedTuple):
+class DrainObstacle(NamedTuple):
     """A member that a drain waits for before it changes anything."""
 
     member: str
@@ -20,7 +20,7 @@ class HeldResources(Protocol):
 
     async def handed_over(self, timeout: float) -> list[str]: ...
 
-    async def drain_obstacles(self) -> list[BlockingMember]: ...
+    async def drain_obstacles(self) -> list[DrainObstacle]: ...
 
     async def needed_votes(self, in_maintenance: Collection[str]) -> list[str]: ...
 

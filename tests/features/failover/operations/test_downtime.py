@@ -15,9 +15,9 @@ NOW = 100.0
 SURE, DOUBTFUL = Down(90.0, NOW - 1, is_doubtful=False), Down(90.0, NOW - 1, is_doubtful=True)
 
 
-def facts(reported="", *, is_keeper=True, elsewhere=False, **report):
+def facts(reported="", *, is_reporting_voter=True, elsewhere=False, **report):
     return ResourceFacts(
-        ResourceReport("owner", "db", b"", **report), reported, is_keeper, elsewhere
+        ResourceReport("owner", "db", b"", **report), reported, is_reporting_voter, elsewhere
     )
 
 
@@ -27,7 +27,7 @@ CHANGES = {
     "all candidates are in maintenance": (SURE, facts(is_taken_out=True), None),
     "the lease reports it": (None, facts("owner"), (NOW, NOW, False)),
     "the lease lacks a quorum": (None, facts("quorum"), (NOW, NOW, True)),
-    "a later voter keeps nothing": (None, facts("owner", is_keeper=False), None),
+    "a later voter keeps nothing": (None, facts("owner", is_reporting_voter=False), None),
     "the start fails here": (None, facts(outage_at=110.0), (110.0, NOW, False)),
     "the earliest time counts": (DOUBTFUL, facts(outage_at=110.0), (90.0, NOW, False)),
     "no news changes no doubt": (DOUBTFUL, facts(), (90.0, NOW, True)),
