@@ -30,6 +30,5 @@ Words:
                  generated file. To other members, its member is the reader.
     resource     something that runs on one member at a time, such as a virtual IP. A quorum of
                  *voters* grants one of its *candidates*, the *holder*, a *lease* on it.
-    outage       a problem which says that something that should run does not
     deploy       installs a version of a service on members that take turns
 """

@@ -10,11 +10,9 @@ Words:
                *pending* while it is too early to alert anybody.
     expected   a service for which a setting or a plugin says how many instances it should have
     shortage   the problem that an expected service has too few instances, but is not down
-    verdict    the outages and shortages at one moment
     doubt      why this node cannot tell what is down, for example because it is cut off
     withdrawn  an instance in maintenance that is not overdue
     gap        instances that have vanished from a member, but may return. Later they are *lost*.
     present    an instance that is healthy, withdrawn, or in a gap
     planned    an instance that is present only because of maintenance, but not of a failed deploy
-    record     what is remembered of an expected service, also across a restart
 """
