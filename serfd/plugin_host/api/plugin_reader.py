@@ -4,7 +4,6 @@ The daemon's `Readers` hands each change to this class as a numbered job, and ge
 The class lives in the plugin's process.
 """
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from serfd.base.text import error_text
 from serfd.config.redaction import redacted
 from serfd.features.services.drain.drain_state import MaintenanceChange
 from serfd.protocol.wire.drain_messages import Apply, Outcome
+from serfd.system.tasks import Tasks
 lazy from serfd.features.services.drain.readers import Readers
 
 RETRY = 1.0
@@ -46,14 +46,15 @@ class PluginReader:
 
     def __post_init__(self) -> None:
         """Attach to the readers, until `stop`."""
+        self._tasks = Tasks.in_plugin(self._agent)
         self._running: dict[int, Deferred[None]] = {}
         self._detach = self._readers.attach(self._agent.plugin, self._service, self._asked)
 
     def stop(self) -> None:
         """Detach, and cancel the calls that are running."""
         self._detach()
-        while self._running:
-            self._running.popitem()[1].cancel()
+        self._running.clear()
+        self._tasks.close()
 
     def _asked(self, job: int, member: str, request: Apply | None) -> None:
         """Begin a job for a change of `member`; without a request, cancel that job."""
@@ -72,8 +73,8 @@ class PluginReader:
             # work. If this node fails during the drain, their confirmation then counts for it.
             share=lambda name: self._readers.share(job, name),
         )
-        self._running[job] = running = self._agent.as_task(self._run(job, change))
-        _ = running.addErrback(lambda failure: failure.trap(CancelledError, asyncio.CancelledError))
+        applying = self._run(job, change)
+        self._running[job] = self._tasks.start(applying, f"Applying a change of {member}")
 
     async def _run(self, job: int, change: MaintenanceChange) -> None:
         """Call the plugin's function until it succeeds, and then report the job as applied."""

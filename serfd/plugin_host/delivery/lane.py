@@ -11,12 +11,12 @@ from typing import NamedTuple, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.python.failure import Failure
 
 from serfd.events import MemberEvent, ServiceEvent
 from serfd.plugin_host.delivery.row import Logged, Row
 from serfd.plugin_host.delivery.table import Table
 from serfd.plugin_host.hook_calls import SLICE, HookResult, Outcome
+from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer
 
 RELEASED = HookResult(Outcome.FAILED, retry_in=0.0)
@@ -80,9 +80,20 @@ class Lane:
         self.is_in_hook = False
         self.took = 0.0
         """Seconds of the last call that did not return at once."""
-        self._start()
+        # `close` cancels nothing: a hook that is running has until its time limit.
+        self._tasks = Tasks(log)
+        _ = self._tasks.start(self._run(), "The delivery of events")
 
     async def _run(self) -> None:
+        while not self._is_closed:
+            try:
+                await self._work_off_rows()
+            except GeneratorExit:
+                raise
+            except BaseException as error:  # noqa: BLE001 - no bug may end the plugin's deliveries
+                self._recover(error)
+
+    async def _work_off_rows(self) -> None:
         await self._sleep(IDLE)
         while not self._is_closed:
             found = self._owner.next_row(self)
@@ -196,16 +207,13 @@ class Lane:
         sleeper.callback(None)
         self._slice_end = -inf
 
-    def _start(self) -> None:
-        _ = Deferred.fromCoroutine(self._run()).addErrback(self._recover)
-
-    def _recover(self, failure: Failure) -> None:
-        log.error("internal error in the delivery of an event", exc_info=failure.value)
+    def _recover(self, error: BaseException) -> None:
+        """Give up the row under way, and go on with the next one after a pause."""
+        log.error("internal error in the delivery of an event", exc_info=error)
         row = self._vacate()
         if row is not None and row.key:
             self._table.give_up(row, "interrupted: see the log", "interrupted")
         self._work = None
         self.is_in_hook = False
         if not self._is_closed:
-            self._start()
             self._timer.set(PAUSE_AFTER_BUG)
