@@ -25,7 +25,6 @@ Words:
     wanted       the newest successful deploy that installs a version for this member
     catch-up     a rollout that a member does alone, with `converge`, to get the wanted deploy
     repair       a rollout of a member that serves nothing and needs the job; it goes first
-    standing     how far a member is with the wanted deploy, as it tells the others
     place        the right to stop serving for a catch-up. To *claim* one is to tell the others that
                  this member is about to begin, while asking them.
     ticket       a member's rank in the queue for repairs

@@ -27,7 +27,7 @@ from serfd.hooks import (
 )
 from serfd.hooks._bundled import Tasks, request
 
-from ..messages import MessageGate, Refused
+from ..messages import Authenticator, Refused
 from ..timing import EXCHANGE_INTERVAL
 from .deploy_store import RECORDS_MAX, DeployStore
 from .records import StoredDeploy
@@ -60,7 +60,7 @@ class RecordExchange:
 
     agent: Agent
     store: DeployStore
-    gate: MessageGate
+    authenticator: Authenticator
     round_ended: Callable[[], None]
     """Is called after each round of questions."""
     _: KW_ONLY
@@ -115,7 +115,7 @@ class RecordExchange:
             if content is None:
                 return NoAnswer.SILENT
             try:
-                record = self.gate.open_report(content, _Copy).deploy
+                record = self.authenticator.open_report(content, _Copy).deploy
             except Refused as error:
                 self._refuse(member, error)
                 return NoAnswer.ABSENT
@@ -215,7 +215,7 @@ class RecordExchange:
         """Sign the records of a service, offer them for fetching, and return their hashes."""
         digests = []
         for record in self.store.of(service):
-            content = self.gate.seal(_Copy(record))
+            content = self.authenticator.seal(_Copy(record))
             digests.append(sha256(content).digest()[:16])
             self._offered.renew(digests[-1], content)
         return digests

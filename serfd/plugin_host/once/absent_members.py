@@ -3,7 +3,7 @@
 Nobody has seen those fail, so no event says so. The members get `MEETING_TIME` to return. Those
 that are still absent then are reported in a made-up `member-failed` event.
 
-The `Gate` begins this if this node's last daemon has ended abruptly. But perhaps only this
+The `Coordinator` begins this if this node's last daemon has ended abruptly. But perhaps only this
 node has crashed, and the others have handled those failures meanwhile. So it asks a few members
 about that. It does so as soon as it has met them, since they too may be gone when `MEETING_TIME` is
 over.

@@ -1,6 +1,6 @@
 """`MemberView`: what this node sees of the members for `once`, and whether it may believe that.
 
-The plugin's `Gate` learns here whom to ask.
+The plugin's `Coordinator` learns here whom to ask.
 
 The cable of n1 is pulled, and n1 sees n2 and n3 fail. It has nobody left to ask, so it would report
 two healthy members as failed. It therefore waits while it is in doubt. But it may really be the

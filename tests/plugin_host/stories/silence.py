@@ -5,8 +5,8 @@ from math import inf
 from serfd.base.problem_ids import ONCE_WAIT
 from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
 from serfd.plugin_host.hook_calls import FAILURES_MAX
+from serfd.plugin_host.once.hook_health import YIELDS_MAX
 from serfd.plugin_host.once.ledger import PAUSE
-from serfd.plugin_host.once.standing import YIELDS_MAX
 from tests.plugin_host.stories.record import End
 
 INVARIANT = "Never stuck in silence"

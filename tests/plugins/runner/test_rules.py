@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from plugins.runner.deploys.catch_up_rules import CatchUpAction, Facts, keeps_hold, next_action
 from plugins.runner.deploys.peers import (
-    DeployStanding,
+    CatchUpState,
     RepairPosition,
     awaited_to_repair,
     awaited_to_stop_serving,
@@ -16,7 +16,7 @@ from plugins.runner.deploys.peers import (
 from plugins.runner.deploys.rollout_rules import Consequence, consequence_of
 from plugins.runner.deploys.status_poll import PollVerdict, judge
 from plugins.runner.deploys.steps import DeployState, Step, event_state, step_of_event
-from plugins.runner.messages import Done, MessageGate, Refused
+from plugins.runner.messages import Authenticator, Done, Refused
 from serfd.base.user_files import trimmed
 from serfd.ctl.job_secret import opened, sealed
 
@@ -59,30 +59,30 @@ def test_what_a_member_does_about_its_version(change, expected, is_held):
     assert (next_action(facts), keeps_hold(facts)) == (expected, is_held)
 
 
-@pytest.mark.parametrize("standing", [*DeployStanding, None])
-def test_who_is_in_the_way_of_a_member_that_would_stop_serving(standing):
+@pytest.mark.parametrize("state", [*CatchUpState, None])
+def test_who_is_in_the_way_of_a_member_that_would_stop_serving(state):
     both = ["a", "c"]
     expected = {
-        DeployStanding.WAITING: ["a"],
-        DeployStanding.CLAIMING: both,
-        DeployStanding.WORKING: both,
+        CatchUpState.WAITING: ["a"],
+        CatchUpState.CLAIMING: both,
+        CatchUpState.WORKING: both,
         None: both,
     }
-    assert in_the_way("b", {"a": standing, "c": standing}) == expected.get(standing, [])
+    assert in_the_way("b", {"a": state, "c": state}) == expected.get(state, [])
 
 
 @pytest.mark.parametrize(
     ("position", "holds_up_serving", "holds_up_repair"),
     [
         (None, False, False),
-        (RepairPosition(standing=DeployStanding.CURRENT), False, False),
-        (RepairPosition(standing=DeployStanding.FAILED), False, False),
-        (RepairPosition(standing=DeployStanding.WAITING), False, False),
-        (RepairPosition(standing=DeployStanding.WORKING), False, True),
-        (RepairPosition(standing=DeployStanding.REPAIRING, is_repairing=True), True, True),
-        (RepairPosition(standing=DeployStanding.DIFFERS, ticket=0.0), True, True),
-        (RepairPosition(standing=DeployStanding.DIFFERS, ticket=1.0), True, False),
-        (RepairPosition(standing=DeployStanding.FAILED, ticket=1e9), True, False),
+        (RepairPosition(state=CatchUpState.CURRENT), False, False),
+        (RepairPosition(state=CatchUpState.FAILED), False, False),
+        (RepairPosition(state=CatchUpState.WAITING), False, False),
+        (RepairPosition(state=CatchUpState.WORKING), False, True),
+        (RepairPosition(state=CatchUpState.REPAIRING, is_repairing=True), True, True),
+        (RepairPosition(state=CatchUpState.DIFFERS, ticket=0.0), True, True),
+        (RepairPosition(state=CatchUpState.DIFFERS, ticket=1.0), True, False),
+        (RepairPosition(state=CatchUpState.FAILED, ticket=1e9), True, False),
     ],
 )
 def test_for_whom_a_member_waits_that_serves_or_is_critical(
@@ -121,14 +121,14 @@ REPORT = Done(id="0" * 16, node="n\u00e9", ok=True)
 BODY = '{"id":"0000000000000000","node":"n\u00e9","ok":true}'.encode()
 
 
-def gate(secret, folder):
+def authenticator(secret, folder):
     clock = Clock()
-    return MessageGate(secret, folder / "ids", clock.seconds, in_thread=None, clock=clock)
+    return Authenticator(secret, folder / "ids", clock.seconds, in_thread=None, clock=clock)
 
 
 @pytest.mark.parametrize("secret", ["", SECRET, SECRET + "\n", SECRET + "\r\n", SECRET + "\n\n"])
 def test_serfctl_and_a_member_accept_each_other_s_messages(secret, tmp_path):
-    member, typed = gate(secret, tmp_path), trimmed(secret)
+    member, typed = authenticator(secret, tmp_path), trimmed(secret)
     assert member.open_report(sealed(BODY, typed), Done) == REPORT
     assert opened(member.seal(REPORT), typed) == BODY
 
@@ -139,7 +139,7 @@ def test_serfctl_and_a_member_accept_each_other_s_messages(secret, tmp_path):
 )
 def test_serfctl_and_a_member_refuse_the_same_messages(message, tmp_path):
     with pytest.raises(Refused):
-        gate(SECRET, tmp_path).open_report(message, Done)
+        authenticator(SECRET, tmp_path).open_report(message, Done)
     with pytest.raises(ValueError, match="signature is wrong"):
         opened(message, SECRET)
 

@@ -104,10 +104,13 @@ def test_a_request_may_be_a_minute_old(cluster, age, is_run):
 
 
 def flood(cluster, size):
-    """Let the gate remember further requests, without the cost of writing each."""
-    gate, ids = cluster.plugin()._gate, [f"{n:016x}" for n in range(10**9, 10**9 + size)]
-    gate._ids |= dict.fromkeys(ids, int(cluster.now))
-    gate._arrivals |= dict.fromkeys(ids, cluster.now)
+    """Let the authenticator remember further requests, without the cost of writing each."""
+    authenticator, ids = (
+        cluster.plugin()._authenticator,
+        [f"{n:016x}" for n in range(10**9, 10**9 + size)],
+    )
+    authenticator._ids |= dict.fromkeys(ids, int(cluster.now))
+    authenticator._arrivals |= dict.fromkeys(ids, cluster.now)
 
 
 @pytest.mark.parametrize(("further", "pause"), [(LATEST_KEPT, 0), (0, 300)])
@@ -421,7 +424,7 @@ def test_a_request_whose_id_is_being_written_is_answered_when_the_plugin_stops(
     runner = cluster.load(
         Runner, secret=SECRET, jobs={"work": {"command": ["a"], "at_once": at_once}}
     )
-    file, stop = runner._gate.file, runner._gate.file.stop
+    file, stop = runner._authenticator.file, runner._authenticator.file.stop
     file.save_in_time = lambda: written
     file.stop = lambda: stop().addCallback(written.callback)
     asked = runner._agent.query("run", signed("work", time=int(cluster.now)), timeout=60)

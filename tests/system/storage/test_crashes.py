@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
-from plugins.runner.messages import MessageGate, Refused, Start
+from plugins.runner.messages import Authenticator, Refused, Start
 from serfd.base.errors import CommandError
 from serfd.base.metrics import Metrics
 from serfd.hooks import write_atomically
@@ -49,23 +49,27 @@ def _read_tags(path: str) -> int:
     return int(load_tags(path).get("state", "0"))
 
 
-def _gate(path: str, clock: Clock) -> MessageGate:
-    return MessageGate("secret", Path(path), lambda: 0.0, in_thread=threads_on(clock), clock=clock)
+def _authenticator(path: str, clock: Clock) -> Authenticator:
+    return Authenticator(
+        "secret", Path(path), lambda: 0.0, in_thread=threads_on(clock), clock=clock
+    )
 
 
 def _admit(path: str, state: int) -> None:
     clock = Clock()
-    error = wait_for(clock, _gate(path, clock).admit(Start(job="backup", id=f"{state:016}")))
+    error = wait_for(
+        clock, _authenticator(path, clock).admit(Start(job="backup", id=f"{state:016}"))
+    )
     if error != "":
         raise OSError(error)
 
 
 def _admitted(path: str) -> int:
     """Return the last request that would not be let in again."""
-    gate = _gate(path, Clock())
+    authenticator = _authenticator(path, Clock())
     for state in range(99, 0, -1):
         try:
-            gate.check(Start(job="backup", id=f"{state:016}"))
+            authenticator.check(Start(job="backup", id=f"{state:016}"))
         except Refused:
             return state
     return 0

@@ -1,4 +1,4 @@
-"""`CallerStanding`: what follows for this member from the failures of its own hook. It has no I/O.
+"""`HookHealth`: what follows for this member from the failures of its own hook. It has no I/O.
 
 The hook of n1 hangs until its timeout, while that of n2 works. If n1 kept winning the claims, each
 event would wait for that timeout. So after a failure, n1 lets the others go first. If n2 keeps
@@ -18,7 +18,7 @@ YIELDS_MAX = 10
 After a quicker one, which has delayed little, they do so for one event."""
 
 
-class CallerStanding:
+class HookHealth:
     """Times are in seconds on the reactor's clock, and an event is known by a digest."""
 
     def __init__(self) -> None:

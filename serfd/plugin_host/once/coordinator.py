@@ -1,9 +1,9 @@
-"""`Gate`: stands between a plugin's mailbox and its hooks, and answers the other members' gates.
+"""`Coordinator`: agrees with the other members' coordinators on who calls a plugin's hook.
 
-The deploy v1 reaches n1 and n2. The gate of n1 asks n2, hears that it neither has a receipt nor is
-busy, and calls the hook. When the gate of n2 asks meanwhile, n1 says that it is busy, so n2 keeps
-v1 and asks again later. Without the gates, both would deploy. If n2 dropped v1 instead, and n1
-crashed in its call, nobody would.
+The deploy v1 reaches n1 and n2. The coordinator of n1 asks n2, hears that it neither has a receipt
+nor is busy, and calls the hook. When the coordinator of n2 asks meanwhile, n1 says that it is busy,
+so n2 keeps v1 and asks again later. Without the coordinators, both would deploy. If n2 dropped v1
+instead, and n1 crashed in its call, nobody would.
 
 It runs in the daemon, also for a plugin with its own process, and outlasts reloads. What the
 questions and answers mean is decided by its `Ledger`.
@@ -37,6 +37,7 @@ from serfd.plugin_host.once.absent_members import AbsentMembers
 from serfd.plugin_host.once.catch_up import CatchUp
 from serfd.plugin_host.once.change_history import Item, digest_of
 from serfd.plugin_host.once.departure import Departure
+from serfd.plugin_host.once.hook_health import HookHealth
 from serfd.plugin_host.once.last_words import LastWords
 from serfd.plugin_host.once.ledger import PAUSE, Ledger, Poll, Position
 from serfd.plugin_host.once.left_script import LeftScript
@@ -58,7 +59,6 @@ from serfd.plugin_host.once.passed_on import PassedOn
 from serfd.plugin_host.once.passing import Passing, rules_out
 from serfd.plugin_host.once.poller import Poller
 from serfd.plugin_host.once.receipts_file import ReceiptsFile
-from serfd.plugin_host.once.standing import CallerStanding
 from serfd.protocol.wire.gomsgpack import as_bytes
 
 Shared: TypeAlias = MemberEvent | UserEvent
@@ -68,7 +68,7 @@ log = logging.getLogger("serfd.hooks.runner")
 
 
 class Instance(Protocol):
-    """What a gate needs of the plugin's present instance. `Once` has the docstrings."""
+    """What a coordinator needs of the plugin's present instance. `Once` has the docstrings."""
 
     mailbox: Mailbox
 
@@ -90,7 +90,7 @@ class Instance(Protocol):
     def hurry(self, *, is_due: bool) -> None: ...
 
 
-class Gate:
+class Coordinator:
     """Lets an event through to the plugin only if it is due, and no other member handles it."""
 
     LATER = HookResult(Outcome.FAILED, retry_in=PAUSE)
@@ -136,7 +136,7 @@ class Gate:
         self._instance: Instance
         self.ledger = ledger = Ledger(agent.name, self._now())
         """What this member knows of the events, and of the other members' calls for them."""
-        self.standing = CallerStanding()
+        self.hook_health = HookHealth()
         """How this member's hook has fared lately, and so whether it lets the others go first."""
         self.view = MemberView(agent, ledger.history, has_started)
         self.view.start(filter(self.covers, mailbox))
@@ -170,8 +170,8 @@ class Gate:
         self.catch_up = CatchUp(agent, table, ledger, poller, self._caught_up)
         self.catch_up.met(self.view.others())
         self._absent = AbsentMembers(agent, poller, lambda event: self._instance.put(event))
-        # After a power cut of all, nobody has seen the absent members fail. A gate that a later
-        # reload creates does not look for them.
+        # After a power cut of all, nobody has seen the absent members fail. A coordinator that a
+        # later reload creates does not look for them.
         if self._receipts_file.has_ended_abruptly and not has_started():
             self._absent.begin()
         self._under_way: list[Shared] = []
@@ -203,7 +203,7 @@ class Gate:
         self._left_script.suspect()
 
     def stop(self) -> Deferred[str]:
-        """Stop asking, and store the receipts; fires when that is done. The gate still answers."""
+        """Stop asking, and store the receipts; fires when that is done. It still answers."""
         self._passed_on.clear()
         self.catch_up.stop()
         # If absent members were still to be reported, the file makes the next daemon do that.
@@ -291,9 +291,9 @@ class Gate:
     def _goes_last(self) -> bool:
         """Whether this member's hook has failed lately, or a stop would cut its call off."""
         # After a quick call, another should fit before the stop.
-        if self._instance.is_stopping and not self.standing.is_quick and self.has_heirs:
+        if self._instance.is_stopping and not self.hook_health.is_quick and self.has_heirs:
             return True
-        return self.standing.yields and self._has_peers
+        return self.hook_health.yields and self._has_peers
 
     async def _let_others_go_first(self, event: Shared) -> HookResult | None:
         """If this member goes last, leave a free event to the others for longer than they pause.
@@ -381,14 +381,16 @@ class Gate:
         return self.LATER
 
     async def _call(self, call: Callable[[], Awaitable[HookResult]], poll: Poll) -> HookResult:
-        """Call the hook, and note in `standing` how it has ended."""
+        """Call the hook, and note in `hook_health` how it has ended."""
         began_at = self._now()
         self.is_calling = True
         result = await call()
         self.is_calling = False
         # The call may not have reached the hook after all, as after a stop.
         if result is not self.LATER:
-            self.standing.called(poll.items[0].digest, result, began_at=began_at, now=self._now())
+            self.hook_health.called(
+                poll.items[0].digest, result, began_at=began_at, now=self._now()
+            )
         if not result.is_done:  # a stop may have cancelled the hook
             self._left_script.suspect()
         if result.retry_in is not None and result.retry_in < PAUSE:
@@ -421,12 +423,12 @@ class Gate:
         own_name = as_bytes(self._agent.name)[:CALLER_MAX]
         for receipt in receipts:
             if receipt.caller != own_name and not receipt.is_skip:
-                self.standing.handled_elsewhere(receipt.digest, receipt.caller)
+                self.hook_health.handled_elsewhere(receipt.digest, receipt.caller)
         self.outcomes.review()
 
     def _handled_elsewhere(self, event: Shared, poll: Poll) -> None:
         if not _is_skip(poll.items[0]):  # a skip does not show that other members do better
-            self.standing.handled_elsewhere(poll.items[0].digest, poll.items[0].caller)
+            self.hook_health.handled_elsewhere(poll.items[0].digest, poll.items[0].caller)
         self._log_callers(event, poll)
 
     def _log_callers(self, event: Shared, poll: Poll) -> None:
@@ -465,7 +467,7 @@ class Gate:
         # The asker's hook has failed for these items, unless it only ranks itself last.
         if 0 < question.failures < GOES_LAST:
             for asked in items:
-                self.standing.failed_elsewhere(asked.digest, as_bytes(asker)[:CALLER_MAX])
+                self.hook_health.failed_elsewhere(asked.digest, as_bytes(asker)[:CALLER_MAX])
         ledger.history.awake_since = min(now, self._agent.outages.awake_since())
         intake = self._agent.event_intake
         will_run = instance.can_run or instance.is_recovering
@@ -474,7 +476,9 @@ class Gate:
         own = Position(
             waiting=self._waiting,
             can_run=instance.can_run,
-            keeps_turn=will_run and self.standing.keeps_turn(now) and not self.departure.has_closed,
+            keeps_turn=will_run
+            and self.hook_health.keeps_turn(now)
+            and not self.departure.has_closed,
             is_stopping=instance.is_stopping,
             held_from=intake.held_from,
             has_script=self._speaks_for_script([asked.digest for asked in items]),
