@@ -62,4 +62,4 @@ class Yielding:
         return can_connect
 
     async def _gets_through(self) -> bool:
-        return not self.poster.keeps_failing_rounds and await self.poster.can_connect()
+        return not self.poster.keeps_failing_to_reconcile and await self.poster.can_connect()

@@ -29,5 +29,4 @@ Words:
                  this member is about to begin, while asking them.
     ticket       a member's rank in the queue for repairs
     brake        a failed catch-up on another member, which may forbid this one to begin
-    round        one pass of `RecordExchange`, which fetches records from other members
 """

@@ -4,8 +4,7 @@ Words:
 
     subject   a member or service instance that has changed, or the user event itself
     ledger    this node's record of recent events, from which it answers other members
-    entry     the ledger's record of one subject of an event. When it is no longer needed, it is
-              *retired* to a small *receipt*.
+    entry     the ledger's record of one subject of an event.
     replayed  an entry whose event this node did not see arrive, as one stored before a restart
     doubtful  a member's failure that may only mean that this node was cut off itself
 """

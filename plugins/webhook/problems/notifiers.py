@@ -1,4 +1,4 @@
-"""Tells the receiver the news of a round: as messages, or as alerts that must be repeated.
+"""Tells the receiver the news of a reconciliation: as messages, or as alerts that must be repeated.
 
 Both notifiers have `must_repeat`, which says whether a post is due even without news, and `tell`,
 which posts what is new or due again, records it as told, and returns False if the post has failed.
@@ -13,7 +13,7 @@ from ..alert import MEMBER, Alert
 from ..formats.alertmanager import Alerts
 from ..posting import Poster
 from ..reports import PROBLEMS, Report, new_id
-from ..timing import PROBLEM_REPEAT_INTERVAL, REPEAT_INTERVAL, ROUND_INTERVAL
+from ..timing import PROBLEM_REPEAT_INTERVAL, RECONCILE_INTERVAL, REPEAT_INTERVAL
 from .alert_rules import ProblemSnapshot
 from .backlog import Backlog
 from .notification_log import NotificationLog
@@ -32,7 +32,7 @@ class MessageNotifier:
     agent: Agent
     poster: Poster
     told: NotificationLog
-    plan_another_round: Callable[[], object]
+    reconcile_again: Callable[[], object]
 
     def __post_init__(self) -> None:
         self._backlog = Backlog(self.poster.format)
@@ -67,7 +67,7 @@ class MessageNotifier:
         if refutation in batch and self._posted_first:
             # The other side's ends may have come meanwhile, so the repetitions must follow too.
             self._in_doubt |= self._posted_first & snapshot.found.keys()
-            self.plan_another_round()
+            self.reconcile_again()
         if refutation is None or refutation in batch:
             self._posted_first = set()
         else:
@@ -77,7 +77,7 @@ class MessageNotifier:
             self.told.insist(repeated)
             self._in_doubt -= {alert.key for alert in repeated}
         if len(batch) < len(news):
-            self.plan_another_round()
+            self.reconcile_again()
         return True
 
     def _refutes_own_failure(self, alert: Alert) -> bool:
@@ -159,8 +159,8 @@ class AlertmanagerNotifier:
 
 
 def _repeat_after(alert: Alert) -> float:
-    """Return the seconds after which a round repeats an alert, since the next might be too late."""
-    return (REPEAT_INTERVAL if alert.is_direct else PROBLEM_REPEAT_INTERVAL) - ROUND_INTERVAL
+    """Return the seconds after which an alert is repeated, one reconciliation before it is due."""
+    return (REPEAT_INTERVAL if alert.is_direct else PROBLEM_REPEAT_INTERVAL) - RECONCILE_INTERVAL
 
 
 def _replaced(news: Collection[Alert], told: Mapping[str, Alert]) -> list[Alert]:

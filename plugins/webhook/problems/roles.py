@@ -1,4 +1,4 @@
-"""`ReporterRole`: what this node does in a round."""
+"""`ReporterRole`: what this node does in a reconciliation."""
 
 from enum import Enum, auto
 
@@ -15,7 +15,7 @@ class ReporterRole(Enum):
     SUCCESSOR = auto()
     """It has just become the reporter, and must first learn what the others have told."""
     REPORTER = auto()
-    """It was the reporter in its last round too, and so knows all that was told."""
+    """It was the reporter in its last reconciliation too, and so knows all that was told."""
 
     @property
     def reports(self) -> bool:
@@ -32,10 +32,10 @@ def role_in(
     has_open_alerts: bool,
     is_near_front: bool,
 ) -> ReporterRole:
-    """Return this node's role in a round, once it has searched for the reporter.
+    """Return this node's role in a reconciliation, once it has searched for the reporter.
 
     Args:
-        before: its role in its last round.
+        before: its role in its last reconciliation.
         me: its name.
         reporter: empty if this node cannot tell.
         is_troubled: something is wrong, or the end of something is still to be told.

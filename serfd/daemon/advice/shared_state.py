@@ -29,16 +29,16 @@ def warn_of_shared_state(config: Config) -> None:
     with suppress(OSError):  # there is no usable directory, or its file system lacks these locks
         if not os.path.isdir(config.state_dir):
             os.makedirs(config.state_dir, mode=0o700, exist_ok=True)
-        if _mark(config.state_dir):
+        if _mark_as_used(config.state_dir):
             _log.warning(_WARNING, "state_dir", config.state_dir)
     with suppress(OSError):
         # The file itself cannot carry the mark, because each compaction replaces it.
         snapshot = os.path.realpath(config.snapshot_file)
-        if os.path.isfile(snapshot) and _mark(*os.path.split(snapshot)):
+        if os.path.isfile(snapshot) and _mark_as_used(*os.path.split(snapshot)):
             _log.warning(_WARNING, "snapshot_path", config.snapshot_file)
 
 
-def _mark(folder: str, name: str = "") -> bool:
+def _mark_as_used(folder: str, name: str = "") -> bool:
     """Mark a directory, or a name in it. Return whether another daemon has the same mark."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     keep_from_forks(descriptor)

@@ -55,34 +55,34 @@ class Syncer:
         self._failing_journals: set[SqliteJournal] = set()
         """Only the first failure of a series is logged."""
         self._problems = ProblemSet(report)
-        self._rounds = Writer(self._sync_all, lambda _: None, clock, retry=SYNC_WITHIN)
+        self._writer = Writer(self._sync_all, lambda _: None, clock, retry=SYNC_WITHIN)
         """Runs `_sync_all`, one call at a time."""
-        self._next_round = Timer(clock, self._rounds.write_soon)
+        self._next_sync = Timer(clock, self._writer.write_soon)
 
     def sync_soon(self, journal: SqliteJournal) -> None:
         """Note that a journal has changed."""
-        if not self._rounds.is_stopped:
+        if not self._writer.is_stopped:
             self._unsynced_journals[journal] = None
-            self._next_round.set_within(SYNC_WITHIN)
+            self._next_sync.set_within(SYNC_WITHIN)
 
     def synced(self) -> Deferred[str]:
         """Fire with "" when all changes so far survive a power cut, or else with why not."""
-        answered = self._rounds.answered()
+        answered = self._writer.answered()
         return answered.addCallback(lambda hang: hang or self._failure())
 
     def stop(self) -> Deferred[str]:
         """Begin no further sync, since closing a file syncs it; fires when the last has ended."""
         self._unsynced_journals.clear()
-        self._next_round.cancel()
-        return self._rounds.finish()
+        self._next_sync.cancel()
+        return self._writer.finish()
 
     def _failure(self) -> str:
         return "a journal cannot be synced" if self._failing_journals else ""
 
     async def _sync_all(self) -> str:
-        if self._rounds.is_stopped:
+        if self._writer.is_stopped:
             return ""
-        self._next_round.cancel()
+        self._next_sync.cancel()
         for journal in list(self._unsynced_journals):
             if (written := journal.catching_up()) is not None:
                 await written
@@ -94,7 +94,7 @@ class Syncer:
 
     async def _sync_journals(self) -> None:
         for journal in list(self._unsynced_journals):
-            if not self._rounds.is_stopped:
+            if not self._writer.is_stopped:
                 await self._sync_journal(journal)
 
     async def _sync_journal(self, journal: SqliteJournal) -> None:

@@ -67,7 +67,7 @@ class Entry(Struct, frozen=True, omit_defaults=True):
     """The call of `member_reap` has begun."""
 
     @property
-    def has_marks(self) -> bool:
+    def has_call_state(self) -> bool:
         """Whether it says more than `NAME.json` can."""
         return bool(self.ending or self.unreaped or self.reaping)
 
@@ -180,7 +180,7 @@ class RecordFile:
 
     def _apply(self, entry: Entry) -> None:
         self._lines[entry.name] = entry
-        if entry.states or entry.has_marks:
+        if entry.states or entry.has_call_state:
             self.entries[entry.name] = entry
         else:
             self.entries.pop(entry.name, None)
@@ -199,7 +199,7 @@ class RecordFile:
         if await self._whole.save():
             return ""
         self._checksum = checksum
-        self._lines = {name: entry for name, entry in self.entries.items() if entry.has_marks}
+        self._lines = {name: entry for name, entry in self.entries.items() if entry.has_call_state}
         self._line_count = None
         return await self._write_lines(())
 

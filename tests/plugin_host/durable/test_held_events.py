@@ -12,7 +12,7 @@ from serfd.agent.mailbox import MAILBOX_SIZE, Lost
 from serfd.events import UserEvent
 from serfd.hooks import hookimpl
 from serfd.plugin_host.durable.held_events import HeldEvents
-from serfd.plugin_host.durable.journal_file import JournalFile, Mark
+from serfd.plugin_host.durable.journal_file import JournalFile, ReplayMarker
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
 from tests.plugin_host.snapshots import snapshots
@@ -163,7 +163,7 @@ def test_the_clock_does_not_leap_so_far_that_other_members_events_are_too_old(
     cluster.stop("n1")
     file = JournalFile(tmp_path / "kept/mailbox.sqlite")
     file.open()
-    file.write({-1: Mark(4 * SKIP_MAX), 1: UserEvent(4 * SKIP_MAX, "deploy", b"old", True)})
+    file.write({-1: ReplayMarker(4 * SKIP_MAX), 1: UserEvent(4 * SKIP_MAX, "deploy", b"old", True)})
     file.close()
     cluster.restart("n1")
     assert cluster._hosts["n1"].daemon.agent.event_intake.next_ltime < SKIP_MAX

@@ -10,7 +10,7 @@ from plugins.webhook.alert import INSTANCE, MEMBER, PROBLEM, SERVICE, Alert
 from plugins.webhook.formats.sentences import as_code, lines_of, plain
 from plugins.webhook.problems.notification_log import NotificationLog
 from plugins.webhook.reports import Report
-from plugins.webhook.timing import END_DELAY, ROUND_INTERVAL
+from plugins.webhook.timing import END_DELAY, RECONCILE_INTERVAL
 from serfd.hooks import PASSING_TIME, NodeProblem
 from tests.plugins.webhook.chat_messages import headlines
 from tests.plugins.webhook.firing_alerts import Firing
@@ -71,7 +71,7 @@ def test_instances_that_fail_within_a_check_interval_are_one_message(serf_cluste
     for name in cluster.names:
         cluster.set_service(name, "shop", "passing")
         cluster.run(4.5)
-    cluster.run(END_DELAY + ROUND_INTERVAL)
+    cluster.run(END_DELAY + RECONCILE_INTERVAL)
     assert [[line[:5] for line in it] for it in headlines(receiver)] == [["Ended", "Ended"]]
 
 
@@ -79,7 +79,7 @@ def test_instances_that_fail_within_a_check_interval_are_one_message(serf_cluste
 def test_an_instance_that_fails_alone_waits_no_longer_than_a_round(serf_cluster, receiver, table):
     cluster = serf_cluster(3)
     lose_the_database(cluster, table | {"format": "slack"}, ["n2"])
-    cluster.run(ROUND_INTERVAL - 3.5)
+    cluster.run(RECONCILE_INTERVAL - 3.5)
     assert headlines(receiver) == [["Outage: shop on n2 is critical"]]
 
 
@@ -256,7 +256,7 @@ def test_all_is_ended_after_a_flapping_link_although_one_sides_clock_is_ahead(
         with cluster.partition("n3", "n4"):
             cluster.run(30 if reunion else 2 * END_DELAY)
             if not reunion:  # as if the side that has posted first had the later clock
-                first = plugins[receiver.requests[-2].json["node"] == "n3"]._rounds.told
+                first = plugins[receiver.requests[-2].json["node"] == "n3"]._reconciler.told
                 first._entries = {
                     key: replace(it, changed=it.changed + 10) for key, it in first._entries.items()
                 }

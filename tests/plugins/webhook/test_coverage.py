@@ -3,13 +3,13 @@
 import pytest
 
 from plugins.webhook.formats.sentences import PLACES_MAX
-from plugins.webhook.timing import END_DELAY, EVENT_WAIT_MAX, ROUND_INTERVAL
+from plugins.webhook.timing import END_DELAY, EVENT_WAIT_MAX, RECONCILE_INTERVAL
 from serfd.hooks import PASSING_TIME
 
 pytestmark = pytest.mark.slow
 
 SOON = 8
-LATE = EVENT_WAIT_MAX + 2 * ROUND_INTERVAL
+LATE = EVENT_WAIT_MAX + 2 * RECONCILE_INTERVAL
 """Seconds in which an outage is posted although no event has told of it."""
 REPORTERS = ["n1", "n2", "n3"]
 

@@ -1,4 +1,4 @@
-"""`OldReceipts`: reads the file `receipts` of the formats 12 to 15, for one event, and deletes it.
+"""`OldProgress`: reads the file `receipts` of the formats 12 to 15, for one event, and deletes it.
 
 A section with `wait` kept the runs of its latest event there. Without them, a handler that upgrades
 serfd would run twice. The first line is JSON; a second one says that the latest run has succeeded.
@@ -27,7 +27,7 @@ class _Progress(msgspec.Struct):
     latest: list[str] = []
 
 
-class OldReceipts:
+class OldProgress:
     """It reads at each call, because a script of the last daemon may yet add its line."""
 
     def __init__(self, folder: Path | None = None) -> None:
@@ -55,9 +55,9 @@ class OldReceipts:
 
     def _read(self) -> _Progress:
         with suppress(OSError, msgspec.DecodeError):
-            line, _, receipt = self._path.read_bytes().partition(b"\n")
+            line, _, second_line = self._path.read_bytes().partition(b"\n")
             progress = msgspec.json.decode(line, type=_Progress)
-            if receipt == b"succeeded\n":
+            if second_line == b"succeeded\n":
                 progress.succeeded.update(progress.latest)
             return progress
         return _Progress()

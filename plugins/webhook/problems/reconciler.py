@@ -1,11 +1,12 @@
-"""`Rounds`: tells the receiver of the changes in the list of what is wrong.
+"""`Reconciler`: tells the receiver of the changes in the list of what is wrong.
 
-Each round compares what is wrong now with what the receiver has been told, and posts the
-difference. So a lost post, a restart or another reporter needs no rule of its own: the next round
-makes up for it. Alertmanager keeps alerts only in memory, so they are also repeated, each with a
-short life. While nothing is wrong and nothing is left to end, there are no rounds.
+Each reconciliation compares what is wrong now with what the receiver has been told, and posts the
+difference. So a lost post, a restart or another reporter needs no rule of its own: the next
+reconciliation makes up for it. Alertmanager keeps alerts only in memory, so they are also repeated,
+each with a short life. While nothing is wrong and nothing is left to end, there are no
+reconciliations.
 
-A round takes these steps:
+A reconciliation takes these steps:
 
 1. `SenderChoice` finds the reporter, and `role_in` says what that means for this node.
 2. `AlertRules` turns what is wrong into alerts.
@@ -27,9 +28,9 @@ from ..timing import (
     GATHER_TIME,
     INTERVAL,
     REACTION_TIME,
+    RECONCILE_INTERVAL,
     RETRY_INTERVAL,
     RETURN_TIME,
-    ROUND_INTERVAL,
 )
 from .alert_rules import AlertRules, PendingAlert, ProblemSnapshot, without_consequences
 from .announcements import Announcements
@@ -42,8 +43,8 @@ from .sender_choice import SenderChoice
 from .unheld import UnheldResources
 
 
-class Rounds:
-    """Runs a round whenever something may have changed. Create it in the plugin's `start`."""
+class Reconciler:
+    """Reconciles whenever something may have changed. Create it in the plugin's `start`."""
 
     def __init__(
         self,
@@ -64,10 +65,10 @@ class Rounds:
         self._unheld: list[PendingAlert] | None = None
         """The result of the last survey of resources; None if this reporter has made none."""
         self._survey_at = (
-            agent.reactor.seconds() + ROUND_INTERVAL if surveys_resources else math.inf
+            agent.reactor.seconds() + RECONCILE_INTERVAL if surveys_resources else math.inf
         )
         self.told = NotificationLog(agent, self.changed, kept)
-        self._timer = Timer.in_plugin(agent, self._round)
+        self._timer = Timer.in_plugin(agent, self._reconcile)
         self._announcements = Announcements(agent, rules, self.told, sender_choice)
         poster.on_accepted = self._event_accepted
         self._notifier: AlertmanagerNotifier | MessageNotifier
@@ -79,11 +80,12 @@ class Rounds:
             self._notifier = MessageNotifier(
                 agent, poster, self.told, partial(self._timer.set_within, 0)
             )
-        self._is_in_round = False
+        self._is_reconciling = False
         self._is_overtaken = False
-        """Whether the next round has become due during the one that is under way."""
+        """Whether the next reconciliation has become due during the one that is under way."""
         self._role = ReporterRole.BYSTANDER
-        """This node's role in its last round, if it has completed that role's first steps."""
+        """This node's role in its last reconciliation, if it has completed that role's first
+        steps."""
         self._reconnection = Reconnection(agent, poster)
         self._settled_at = -math.inf
         """After a pause of this process, when its own problems have had the time to end."""
@@ -93,13 +95,14 @@ class Rounds:
         agent.on_trust_change(lambda _: self.changed())
         if rules.wants_problems:
             agent.follow_problems(self.changed)
-            # A node that distrusts its view may have no outage list, so any event starts a round.
+            # A node that distrusts its view may have no outage list, so any event starts a
+            # reconciliation.
             agent.follow(lambda _: None if agent.trust else self.changed())
         if rules.wants_drained_members:  # their failures do not change the list of outages
             agent.follow(lambda event: self.changed() if isinstance(event, MemberEvent) else None)
 
     def changed(self) -> None:
-        """Plan a round, because something may have changed; later on members that rank lower."""
+        """Something may have changed: plan to reconcile, later on members that rank lower."""
         self._timer.set_within(REACTION_TIME + self._sender_choice.reaction_delay)
 
     async def stop(self) -> None:
@@ -118,21 +121,21 @@ class Rounds:
         if self._announcements.accepted(report):
             self._timer.set_within(0)
 
-    async def _round(self) -> None:
-        self._is_overtaken = self._is_in_round
-        if self._is_in_round:
+    async def _reconcile(self) -> None:
+        self._is_overtaken = self._is_reconciling
+        if self._is_reconciling:
             return
-        self._is_in_round = True
+        self._is_reconciling = True
         delay = RETRY_INTERVAL
         try:
             await self._announcements.record()
             delay = await self._take_turn()
         finally:
             self._timer.set_within(0 if self._is_overtaken else delay)
-            self._is_in_round = False
+            self._is_reconciling = False
 
     async def _take_turn(self) -> float:
-        """Do this node's part, as reporter or not; return the seconds until the next round."""
+        """Do this node's part, as reporter or not; return the seconds until the next turn."""
         agent = self._agent
         sender_choice = self._sender_choice
         now = agent.reactor.seconds()
@@ -147,8 +150,9 @@ class Rounds:
         is_troubled = self._is_troubled()
         is_survey_due = now >= self._survey_at
         if is_survey_due:
-            self._survey_at = now + ROUND_INTERVAL + sender_choice.extra_interval
-        # This is infinite without surveys, so that only `changed` brings the next idle round.
+            self._survey_at = now + RECONCILE_INTERVAL + sender_choice.extra_interval
+        # This is infinite without surveys, so that only `changed` brings the next idle
+        # reconciliation.
         until_survey: float = self._survey_at - now
         if not (is_troubled or is_survey_due):
             self._first_found_at = {}
@@ -170,7 +174,7 @@ class Rounds:
             # What this node has surveyed and gathered would be outdated when it next reports.
             self._unheld = None
             self._first_found_at = {}
-            return min(until_survey, ROUND_INTERVAL + sender_choice.extra_interval)
+            return min(until_survey, RECONCILE_INTERVAL + sender_choice.extra_interval)
         if is_survey_due and self._resources is not None and agent.outages() is not None:
             self._unheld = await self._resources.survey(self.told.open)
         self._role = role
@@ -194,7 +198,7 @@ class Rounds:
     # As the reporter.
 
     async def _report(self) -> float:
-        """Post what is new or due again; return the seconds until the next round."""
+        """Post what is new or due again; return the seconds until the next reconciliation."""
         snapshot, changes = await self._compare()
         if wait := self._gathering_delay(changes):
             return wait
@@ -233,9 +237,9 @@ class Rounds:
         # The receiver is reachable, so end the problem "does not accept posts" rather than post it.
         await self._poster.review_problem(is_standing_by=False)
         await self._reconnection.meet_others()
-        # The changes were found before the wait, so begin a new round if this node trusts its view
-        # now, or may not judge at all. Otherwise it is still alone although its network works, and
-        # posts what it has found.
+        # The changes were found before the wait, so begin a new reconciliation if this node trusts
+        # its view now, or may not judge at all. Otherwise it is still alone although its network
+        # works, and posts what it has found.
         if agent.trust or not self._has_current_view():
             self._role = ReporterRole.BYSTANDER
             return REACTION_TIME
@@ -244,7 +248,7 @@ class Rounds:
     async def _plan_next(
         self, snapshot: ProblemSnapshot, changes: Changes, *, is_accepted: bool
     ) -> float:
-        """Return the seconds until the next round; after a failed post, another may take over."""
+        """Return the seconds until the next turn; after a failed post, another may take over."""
         if not is_accepted:
             if self._rules.wants_problems:
                 self._reconnection.post_failed()
@@ -252,7 +256,7 @@ class Rounds:
             return RETRY_INTERVAL
         return max(
             REACTION_TIME,
-            min(ROUND_INTERVAL, snapshot.seconds_to_next_due, changes.seconds_to_next_end),
+            min(RECONCILE_INTERVAL, snapshot.seconds_to_next_due, changes.seconds_to_next_end),
         )
 
     async def _compare(self) -> tuple[ProblemSnapshot, Changes]:
@@ -311,9 +315,10 @@ class Rounds:
         if not begun or any(alert.is_direct for alert in news):
             return 0.0
         times = self._first_found_at.values()
-        pause = ROUND_INTERVAL if self._awaits_instances(changes) else GATHER_TIME
-        # Wait for `pause` after the newest problem, but at most `ROUND_INTERVAL` after the oldest.
-        wait = min(max(times) + pause, min(times) + ROUND_INTERVAL) - now
+        pause = RECONCILE_INTERVAL if self._awaits_instances(changes) else GATHER_TIME
+        # Wait for `pause` after the newest problem, but at most `RECONCILE_INTERVAL` after the
+        # oldest.
+        wait = min(max(times) + pause, min(times) + RECONCILE_INTERVAL) - now
         return wait if wait > REACTION_TIME else 0.0
 
     def _awaits_instances(self, changes: Changes) -> bool:
@@ -334,7 +339,7 @@ class Rounds:
         news = self._without_own_failure(changes.news)
         await self._rules.explain([alert for alert in news if alert.ended is None])
         # The process may have been suspended during the waits, and the news be outdated. Posting
-        # nothing is no failure of the receiver, and a later round looks again.
+        # nothing is no failure of the receiver, and a later reconciliation looks again.
         if may_act.is_stale(situation_of(self._agent)):
             return True
         return await self._notifier.tell(news, snapshot)
