@@ -31,7 +31,7 @@ class Refusals:
         self._count_since_logged = 0
 
 
-def watch(agent: Agent, work: Deferred[None], what: str) -> None:
+def report_if_fails(agent: Agent, work: Deferred[None], what: str) -> None:
     """If `work` fails, log the error after the words `what`, and count a plugin failure."""
 
     def failed(failure: Failure) -> None:

@@ -48,7 +48,7 @@ class Programs:
                     outcomes,
                     self.kept,
                     is_running=partial(self.has_program, name),
-                    ended=partial(self._note_late_end, name),
+                    ended=partial(self._record_late_end, name),
                 )
 
     def has_program(self, name: str) -> bool:
@@ -107,7 +107,7 @@ class Programs:
         await self.kept.keep(ended)
         self._outcomes.ended(name, run.id)
         if run.job.runs_by_itself and not run.job.drain:
-            self._note_end(name, run.date, ended)
+            self._record_end(name, run.date, ended)
         return {"exit": ended.exit, "seconds": ended.seconds, "tail": ended.stdout + ended.stderr}
 
     async def _execute(self, run: Run) -> EndedRun:
@@ -121,7 +121,7 @@ class Programs:
         # Starting the same unit again is harmless: systemd only waits for it.
         if unit and left and left != unit and await self._is_at_work(left):
             raise BlockingIOError(errno.EAGAIN, unit_obstacle(run.job.unit_pattern))
-        self._outcomes.note_unit(run.name, unit)
+        self._outcomes.store_unit(run.name, unit)
         agent = self._agent
         timeout = run.job.timeout
         pid_file = str(job_file(agent, run.name, "pid"))
@@ -142,7 +142,7 @@ class Programs:
         if result.timed_out:
             stderr += f"serfd: ended after {timeout:g} s\n"
         elif result.status >= 0:  # a signal, like the timeout, ends only systemctl
-            self._outcomes.note_unit(run.name, "")
+            self._outcomes.store_unit(run.name, "")
         return EndedRun(
             id=run.id,
             job=run.name,
@@ -154,7 +154,7 @@ class Programs:
             stderr=stderr,
         )
 
-    def _note_late_end(self, name: str, date: float, ended: EndedRun | None) -> None:
+    def _record_late_end(self, name: str, date: float, ended: EndedRun | None) -> None:
         """Record the result of a run that began before the plugin's last start.
 
         `ended` is None if the result is lost.
@@ -171,9 +171,9 @@ class Programs:
         elif ended is None:
             self._outcomes.failed(name, date, LOST, is_sure=False)
         else:
-            self._note_end(name, date, ended)
+            self._record_end(name, date, ended)
 
-    def _note_end(self, name: str, date: float, ended: EndedRun) -> None:
+    def _record_end(self, name: str, date: float, ended: EndedRun) -> None:
         """Store a scheduled run that was due at `date` as the job's success or failure."""
         timeout = self._jobs[name].timeout
         if ended.exit == 0:

@@ -31,7 +31,7 @@ class RetryBudget:
         self._is_awaited = False
         """Whether the last attempt has failed in a way that is worth waiting out."""
 
-    def note(self, reply: HttpReply, now: float, *, was_sent: bool) -> None:
+    def record_failure(self, reply: HttpReply, now: float, *, was_sent: bool) -> None:
         """Record a failed attempt."""
         if self._doubtful_at is not None:
             self._doubtful_for += max(0.0, now - self._doubtful_at)
@@ -56,5 +56,5 @@ class ChangeBudget(RetryBudget):
     A member that gets no answer may be cut off, and would report false failures afterwards.
     """
 
-    def note(self, reply: HttpReply, now: float, *, was_sent: bool) -> None:
+    def record_failure(self, reply: HttpReply, now: float, *, was_sent: bool) -> None:
         self._is_awaited = reply.status in NOT_TAKEN and now < self._arrived_at + CHANGE_WAIT

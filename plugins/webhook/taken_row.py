@@ -49,7 +49,7 @@ class TakenRow:
         # A coroutine that is collected after its daemon's end has no host left to tell.
         if kind is not None and kind is not GeneratorExit:
             if issubclass(kind, RetryLater):
-                self.note_unposted()
+                self.record_unposted()
             self._link.forget(self._row.key)
 
     async def before_request(self) -> bool:
@@ -57,7 +57,7 @@ class TakenRow:
         runs = _REQUEST_IS_OPEN if self._keeps_record else {}
         return await self._link.begin(self._row.key, runs, may_reset_host=False)
 
-    def note_unposted(self) -> None:
+    def record_unposted(self) -> None:
         """Record that the event is still to be posted."""
         if self._keeps_record:
             self._link.save(self._row.key, {})
@@ -70,7 +70,7 @@ class TakenRow:
         """Give the row its result."""
         key = self._row.key
         if ending.state == "failed":
-            self._link.note_failure(key, ending.attempts, ending.detail, ending.detail)
+            self._link.report_failure(key, ending.attempts, ending.detail, ending.detail)
         self._link.finish(key, ending.state, ending.detail, {}, is_lost=ending.is_lost)
 
 

@@ -17,7 +17,7 @@ class PendingRestart:
         self._running = config
         self._problem = ProblemSlot(report)
 
-    def review(self, config: Config, *, switches_tls: bool) -> list[str]:
+    def update(self, config: Config, *, switches_tls: bool) -> list[str]:
         """Take the configuration of a reload; return the names of the settings that wait."""
         applied = reloadable_settings()
         waiting = [

@@ -23,7 +23,7 @@ def changes_between(
             yield PluginChange(name, "removed")
 
 
-async def stop_and_note_failure(
+async def stop_and_record_failure(
     runner: PluginRunner, limit: float, failures: dict[str, str]
 ) -> None:
     """Stop a plugin within `limit` seconds; if it fails meanwhile, note why under its name."""

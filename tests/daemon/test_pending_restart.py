@@ -13,13 +13,13 @@ EXAMPLE = Path(__file__).parents[2] / "conf/serfd.toml"
 def test_only_settings_that_a_reload_does_not_apply_wait_for_a_restart():
     pending = PendingRestart(Config(), lambda problem: lambda: None)
     changed = Config(resync_members=True, own_process=True, profile="wan")
-    assert pending.review(changed, switches_tls=False) == ["profile"]
+    assert pending.update(changed, switches_tls=False) == ["profile"]
 
 
 def test_a_hook_timeout_that_is_now_written_out_waits_although_it_equals_the_default():
     pending = PendingRestart(convert({}, Config), lambda problem: lambda: None)
     written = convert({"hook_timeout": "30s"}, Config)
-    assert pending.review(written, switches_tls=False) == ["hook_timeout"]
+    assert pending.update(written, switches_tls=False) == ["hook_timeout"]
 
 
 def test_the_example_lists_the_settings_that_a_reload_applies():

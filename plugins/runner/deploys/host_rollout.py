@@ -264,7 +264,7 @@ class HostRollout:
                 force=not healthy_elsewhere,
                 timeout=job.drain_timeout,
                 delay=job.drain_delay,
-                progress=self._note_drain_progress,
+                progress=self._show_drain_progress,
             )
         except LastInstance:
             self._enter(Step.WAITING)
@@ -297,10 +297,10 @@ class HostRollout:
         await self.agent.undrain(
             self._withdrawal,
             healthy_for=job.healthy_for,
-            progress=self._note_drain_progress,
+            progress=self._show_drain_progress,
             timeout=2 * DRAIN_TIME_MAX,  # the deadlines of the two steps end it
         )
-        # The service is back in use. `_note_drain_progress` enters RETURNING only if `undrain` has
+        # The service is back in use. `_show_drain_progress` enters RETURNING only if `undrain` has
         # reported a wait for the readers, so the step may still be CHECKING.
         if self._step is Step.CHECKING and (self._objection or self._watches_stability):
             self._enter(Step.RETURNING)  # so that a failure leaves its instances in service
@@ -486,7 +486,7 @@ class HostRollout:
     def _instance_names(self) -> str:
         return named(self.withdrawals.instances(self._service) or [self._job.drain])
 
-    def _note_drain_progress(self, state: DrainState) -> None:
+    def _show_drain_progress(self, state: DrainState) -> None:
         """Note the progress of draining or restoring the service, and announce any wait."""
         if self._step.is_final:
             return

@@ -53,9 +53,9 @@ class Reporter:
         entry = Entry(step=step, count=self._latest_entry_count, text=text)
         run = self.record.id
         if self.is_catch_up:
-            self.store.note_catch_up(run, entry)
+            self.store.record_catch_up(run, entry)
         else:
-            self.store.note(run, self.agent.name, entry)
+            self.store.record_part(run, self.agent.name, entry)
         self._remove_from_status()
         if not step.is_final:
             self._remove_from_status = self.agent.report_deploy(run, self.record.job, str(step))

@@ -96,4 +96,6 @@ class UnfinishedDeploys:
             # A member numbers its own entries in `count`. This one has no number, so it never
             # replaces the member's own final entry. If a DONE from here stays, no such entry has
             # come, and the member must adopt it: `is_older`.
-            self.store.note(run, member, Entry(step=step, text=text, is_older=step is Step.DONE))
+            self.store.record_part(
+                run, member, Entry(step=step, text=text, is_older=step is Step.DONE)
+            )

@@ -185,7 +185,7 @@ class Reconciler:
         agent = self._agent
         outages = agent.outages()
         if outages is not None:
-            self._rules.note(outages)
+            self._rules.record_outages(outages)
         if outages or self.told.open or self._unheld or self._rules.of_drained_members():
             return True
         # A node that cannot tell what is down may still have to post which members it misses.
@@ -235,7 +235,7 @@ class Reconciler:
                 await self._sender_choice.yield_if_cut_off()
             return RETRY_INTERVAL
         # The receiver is reachable, so end the problem "does not accept posts" rather than post it.
-        await self._poster.review_problem(is_standing_by=False)
+        await self._poster.clear_problem_if_reachable(is_standing_by=False)
         await self._reconnection.meet_others()
         # The changes were found before the wait, so begin a new reconciliation if this node trusts
         # its view now, or may not judge at all. Otherwise it is still alone although its network

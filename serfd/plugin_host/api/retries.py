@@ -67,11 +67,11 @@ class Retries:
 
     def _succeeded(self) -> None:
         self._unsuccessful_in_a_row = 0
-        self._failures.note(has_failed=False)
+        self._failures.record_call(has_failed=False)
 
     def _postpones(self, error: BaseException) -> bool:
         """Plan the next attempt, and return whether the function has only asked for that."""
         self._unsuccessful_in_a_row += 1
         self._timer.set(pause_after(error, self._unsuccessful_in_a_row))
-        self._failures.note(has_failed=not isinstance(error, RetryLater))
+        self._failures.record_call(has_failed=not isinstance(error, RetryLater))
         return isinstance(error, RetryLater)

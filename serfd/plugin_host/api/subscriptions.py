@@ -118,7 +118,7 @@ class Failures(Struct, eq=False):
     _caller_showing_failure: Caller | None = None
     _has_ended: bool = False
 
-    def note(self, *, has_failed: bool) -> None:
+    def record_call(self, *, has_failed: bool) -> None:
         """Take the outcome of a call."""
         self.count = count = self.count + 1 if has_failed and not self._has_ended else 0
         is_failing = count >= FAILURES_MAX or count * self.interval >= FAILING_TIME_MAX
@@ -131,7 +131,7 @@ class Failures(Struct, eq=False):
     def end(self) -> None:
         """Forget the failures and ignore further ones, because the function is no longer used."""
         self._has_ended = True
-        self.note(has_failed=False)
+        self.record_call(has_failed=False)
 
 
 @dataclass(eq=False, repr=False)
@@ -167,5 +167,5 @@ class _Timer:
 
     def _ended(self, outcome: object) -> None:
         if self._call is not None:
-            self._failures.note(has_failed=outcome in (Outcome.FAILED, Outcome.TIMED_OUT))
+            self._failures.record_call(has_failed=outcome in (Outcome.FAILED, Outcome.TIMED_OUT))
             self.begin()

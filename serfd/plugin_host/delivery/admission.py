@@ -68,11 +68,11 @@ class Admission:
         self._limit.add(row, {name})
         self._wake()
 
-    def review(self) -> None:
+    def row_left(self) -> None:
         """Note that a row has left its lane."""
         if self._has_overflowed and not self._table.waiting:
             self._has_overflowed = False
-        self._limit.review()
+        self._limit.log_losses()
 
     def list_missed(self, events: Sequence[UserEvent], why: str) -> int:
         """List the events of an outage, which do not run; return how many have a handler."""
@@ -100,9 +100,9 @@ class Admission:
         # Between reloads, filters change only because the plugin has looked at its files again.
         # So these handlers may have been gone before their events came. A copy of a bundled plugin
         # has no traits, and seems to have a handler for every event until it names its filters.
-        is_review = self._has_declared and not self._context.is_reloading
+        is_rescan = self._has_declared and not self._context.is_reloading
         for row in self._table.open.values():
-            if is_review or (not self._has_declared and row.key >= self._first_key):
+            if is_rescan or (not self._has_declared and row.key >= self._first_key):
                 row.handlers = min(row.handlers, self._count_handlers(row.pending))
         self._has_declared = True
         missed, self._missed_early = self._missed_early, []

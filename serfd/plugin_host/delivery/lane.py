@@ -52,7 +52,7 @@ class Owner(Protocol):
     def record(self, row: Row, result: HookResult, /) -> None:
         """Put the result of an attempt into the table."""
 
-    def review(self) -> None:
+    def hook_ended(self) -> None:
         """Note that a hook has returned, although its work goes on."""
 
 
@@ -118,7 +118,7 @@ class Lane:
         if self._work is not None and result.is_done:
             if self._is_released:
                 self.release()
-            self._owner.review()
+            self._owner.hook_ended()
             result = await self._work
         self._work = None
         return result

@@ -50,7 +50,7 @@ class QueueLimit:
                 for queue in self._queues_for(row, filters_for(row.event)):
                     self._keys[queue].append(row.key)
 
-    def review(self) -> None:
+    def log_losses(self) -> None:
         """Log the losses of each queue that has become empty."""
         for queue in list(self._dropped):
             if not self._waiting(queue):

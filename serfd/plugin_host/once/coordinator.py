@@ -193,7 +193,7 @@ class Coordinator:
             asking.answer(agent, topic, self._answer),
             intake.follow_held(ledger.replacements.held),
             intake.follow_fetched(poller.from_state_exchange.append),
-            intake.follow_from_failed(lambda event: poller.note_from_failed(digest_of(event))),
+            intake.follow_from_failed(lambda event: poller.record_from_failed(digest_of(event))),
         )
 
     def attach(self, instance: Instance) -> None:
@@ -268,7 +268,7 @@ class Coordinator:
             return self.UNATTENDED
         return self._later("a member with the `once_tags`")
 
-    def note_refusal(self, event: UserEvent, refusal: Refusal) -> None:
+    def report_refusal(self, event: UserEvent, refusal: Refusal) -> None:
         """Tell those who claim an event how it has fared with this member's webhook."""
         self._refusals[digest_of(event)] = refusal
 
@@ -368,7 +368,7 @@ class Coordinator:
             poll.is_calling = True  # nothing may be awaited between the last answer and this
             result = await self._call(partial(call, part_of(event, items)), poll)
             if result is not self.LATER and isinstance(event, UserEvent):
-                self._passing.note_call(event)
+                self._passing.record_call(event)
             if result.is_done:
                 self._spread_receipts(poll, items)
                 self._log_callers(event, poll)
@@ -408,7 +408,7 @@ class Coordinator:
     def _passed_on_ended(self, event: Shared, lost: Callable[[], None], poll: Poll) -> None:
         if not poll.open_items:
             self._handled_elsewhere(event, poll)
-            self.outcomes.review()
+            self.outcomes.clear_settled_failures()
             return
         self._log_callers(event, poll)
         call = call_for(part_of(event, poll.open_items))
@@ -417,14 +417,14 @@ class Coordinator:
 
     def _caught_up(self) -> None:
         self._instance.drop_skipped()
-        self.outcomes.review(of_members=False)
+        self.outcomes.clear_settled_failures(of_members=False)
 
     def _notices_settled(self, receipts: Sequence[Item]) -> None:
         own_name = as_bytes(self._agent.name)[:CALLER_MAX]
         for receipt in receipts:
             if receipt.caller != own_name and not receipt.is_skip:
                 self.hook_health.handled_elsewhere(receipt.digest, receipt.caller)
-        self.outcomes.review()
+        self.outcomes.clear_settled_failures()
 
     def _handled_elsewhere(self, event: Shared, poll: Poll) -> None:
         if not _is_skip(poll.items[0]):  # a skip does not show that other members do better
@@ -447,7 +447,7 @@ class Coordinator:
         ledger = self.ledger
         instance = self._instance
         now = self._now()
-        ledger.peers.note_asking(asker, now)
+        ledger.peers.record_question(asker, now)
         items = question.items
         if question.purpose is Purpose.DONE:
             for done in items:
@@ -459,7 +459,9 @@ class Coordinator:
                 self._receipts_file.save_soon()
                 instance.drop_skipped()
             # Only user events have an `ltime`, so an item without one may be about a member.
-            self.outcomes.review(of_members=any(asked.ltime is None for asked in items))
+            self.outcomes.clear_settled_failures(
+                of_members=any(asked.ltime is None for asked in items)
+            )
             # This node waits only for older events, and this call may have been the last of them.
             if ledger.is_early:
                 instance.hurry(is_due=True)
@@ -472,7 +474,7 @@ class Coordinator:
         intake = self._agent.event_intake
         will_run = instance.can_run or instance.is_recovering
         if not will_run and question.purpose is Purpose.CLAIM:
-            self._note_overtaken(items)
+            self._record_overtaken(items)
         own = Position(
             waiting=self._waiting,
             can_run=instance.can_run,
@@ -503,7 +505,7 @@ class Coordinator:
             instance.hurry(is_due=not all(ledger.has_claimed(asker, digest) for digest in older))
         return answer
 
-    def _note_overtaken(self, claimed: Sequence[ItemQuestion]) -> None:
+    def _record_overtaken(self, claimed: Sequence[ItemQuestion]) -> None:
         """Note the repeats that a claim passes, because this member's plugin stays down."""
         for_others = self._agent.event_intake.receiver.event_filter.turned_away
         rows = self._table.open.values()

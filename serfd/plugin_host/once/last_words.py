@@ -91,7 +91,7 @@ class LastWords:
         word = self._words.get(name)
         return word is not None and word.kind == kind.value
 
-    def note(self, name: str, kind: MemberEventKind | None, receipt: Item | None = None) -> None:
+    def record(self, name: str, kind: MemberEventKind | None, receipt: Item | None = None) -> None:
         """Store the word about a member. Without `kind`, nobody knows what has got through."""
         stored_name = as_bytes(name)
         text = "" if kind is None else kind.value

@@ -203,7 +203,7 @@ class Ledger:
         ]
         return OnceQuestion(poll.purpose, entries, poll.failures)
 
-    def review(self, poll: Poll) -> None:
+    def apply_receipts(self, poll: Poll) -> None:
         """Give a poll about a user event the receipt that has come by another way meanwhile."""
         for item in poll.open_items:
             receipts = self._receipts.get(item.subject)
@@ -230,16 +230,14 @@ class Ledger:
         if answer is None:
             return
         if poll.purpose is Purpose.CLAIM:
-            self.peers.note_declining(
-                member, declines=any(entry.declines for entry in answer.items)
-            )
+            self.peers.set_declining(member, declines=any(entry.declines for entry in answer.items))
         for item, entry in zip(items, answer.items, strict=True):
             poll.last_call = max(poll.last_call, entry.last_call)
             # The answer of another member that was asked at the same time may have settled it.
             if item.call is not None:
                 continue
             if not entry.receipt and poll.purpose is Purpose.CLAIM:  # a check asks for no name
-                self._note_call(member, entry.caller.decode(errors="replace"))
+                self._update_member_in_call(member, entry.caller.decode(errors="replace"))
                 poll.is_superseded |= entry.is_superseded
                 poll.passed = max(poll.passed, answer.passed)
                 if entry.refusal:
@@ -257,7 +255,7 @@ class Ledger:
                 self._settle(item, entry.receipt, entry.caller)
                 # The receipt is that of a newer event, which has replaced this one.
                 if entry.is_superseded:
-                    self.replacements.note_borrowed(item)
+                    self.replacements.set_borrowed(item)
             elif self._was_never_away(item, alive_since) or self._was_there_before(item, joined_at):
                 item.call = NO_CALL
             # If this node has the receipts of all the member's older events, that member only lags,
@@ -344,7 +342,7 @@ class Ledger:
             }
         entries = []
         for asked in question.items:
-            self._note_asker(asker, asked, question.purpose)
+            self._update_declining(asker, asked, question.purpose)
             entry = ItemAnswer(
                 receipt=NO_CALL,
                 caller=b"",
@@ -431,7 +429,7 @@ class Ledger:
         # needs the receipt later, its own poll fetches it.
         return None
 
-    def _note_call(self, member: str, in_call: str) -> None:
+    def _update_member_in_call(self, member: str, in_call: str) -> None:
         """Take the answer of `member`, which names `in_call` as the member in a call."""
         # who answers          whom it names          the member in a call then
         # anybody              another member         is that member
@@ -440,12 +438,12 @@ class Ledger:
         if member == self._member_in_call or in_call not in ("", self._own_name):
             self._member_in_call = "" if in_call == self._own_name else in_call
 
-    def _note_asker(self, asker: str, asked: ItemQuestion, purpose: Purpose) -> None:
+    def _update_declining(self, asker: str, asked: ItemQuestion, purpose: Purpose) -> None:
         """Note whether the asker would take over this node's events, if its question shows it."""
         # It would if it claims the same item as this node, and would not if it is stopping.
         is_rival = any(item.digest == asked.digest for item in self._own_claim.items)
         if asked.is_stopping or (is_rival and purpose is Purpose.CLAIM):
-            self.peers.note_declining(asker, declines=asked.is_stopping)
+            self.peers.set_declining(asker, declines=asked.is_stopping)
 
     def _judge_claim(
         self, asker: _Rank, asked: ItemQuestion, entry: ItemAnswer, own: Position, now: float

@@ -48,7 +48,7 @@ class Passing:
         self._calls: BoundedMap[bytes, _Call] = BoundedMap(MAILBOX_SIZE)
         """By digest, when this daemon's hook has last ended a call for a user event."""
 
-    def note_call(self, event: UserEvent) -> None:
+    def record_call(self, event: UserEvent) -> None:
         """Note that this member's hook has been called for an event."""
         self._calls.renew(digest_of(event), _Call(event.ltime, self._table.date()))
 

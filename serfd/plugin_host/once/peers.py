@@ -70,14 +70,14 @@ class Peers:
         }
         return names if len(names) > BYSTANDERS_MIN else set()
 
-    def note_lacking(self, member: str, lack: Lack) -> None:
+    def set_lacking(self, member: str, lack: Lack) -> None:
         """Note that a member has answered that it lacks the plugin or the option."""
         # The member's first question may have overtaken this answer.
         if self._last_question_at.get(member, -inf) < lack.asked_at:
             self._lacks[member] = lack
             self._last_question_at.pop(member, None)
 
-    def note_asking(self, member: str, now: float) -> None:
+    def record_question(self, member: str, now: float) -> None:
         """Note that a member has asked this node a question, and so has the plugin now."""
         self._lacks.pop(member, None)
         self._last_question_at[member] = now
@@ -100,7 +100,7 @@ class Peers:
         else:
             self.known.discard(member)
 
-    def note_declining(self, member: str, *, declines: bool) -> None:
+    def set_declining(self, member: str, *, declines: bool) -> None:
         """Note whether a member `declines` to take over this node's next event."""
         if declines and member in self.known:
             self._declining.add(member)

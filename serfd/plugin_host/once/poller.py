@@ -62,7 +62,7 @@ class Poller:
         self._covered: set[UserEvent] = set()
         """The user events that were waiting when the failed members were last asked anew."""
 
-    def note_from_failed(self, digest: bytes) -> None:
+    def record_from_failed(self, digest: bytes) -> None:
         """Note a user event that a member has gossiped while it was listed as failed."""
         self._from_failed[digest] = None
 
@@ -93,7 +93,7 @@ class Poller:
             failed = [name for name in self._view.not_left() if name not in living][:WAVE_MAX]
             unasked = [name for name in failed if name not in self._out_of_reach]
             await self._ask_together(poll, unasked)
-            self._ledger.review(poll)
+            self._ledger.apply_receipts(poll)
         # A member that has joined or returned during the poll may be in a call.
         while poll.is_undecided:
             arrivals = self._view.others().difference(poll.asked, spared)
@@ -204,7 +204,7 @@ class Poller:
             names = names[size:]
             size = min(2 * size, WAVE_MAX)
             await self._ask_together(poll, wave)
-        self._ledger.review(poll)
+        self._ledger.apply_receipts(poll)
 
     async def _ask_together(self, poll: Poll, names: Iterable[str]) -> None:
         open_items = poll.open_items
@@ -228,11 +228,11 @@ class Poller:
             now = self._now()
             if isinstance(answer, NoAnswer):  # it lacks the plugin or the option
                 ledger.answered(poll, member, items, None, now)
-                ledger.peers.note_lacking(member, lack)
+                ledger.peers.set_lacking(member, lack)
                 return
             ledger.answered(poll, member, items, answer, now)
             if answer.is_from_failed:
-                self.note_from_failed(items[0].digest)
+                self.record_from_failed(items[0].digest)
 
     def _request(
         self, member: str, poll: Poll, items: Sequence[Item]

@@ -71,7 +71,7 @@ class Replacements:
         newest = self._newest_by_name.get(asked.name)
         return newest if _ltime(newest) > asked.ltime else None
 
-    def note_borrowed(self, receipt: Item) -> None:
+    def set_borrowed(self, receipt: Item) -> None:
         """Note that a receipt is that of a newer event, which this node may never have seen."""
         self._borrowed[receipt.digest] = None
 

@@ -93,7 +93,7 @@ class ResyncRecord:
         """The places that are left out of the file, because the call for their end has begun."""
         self._ending: dict[str, Member] = {}
         self._reaping: dict[str, Member] = {}
-        """By name, the members of the call that `note_call` has noted."""
+        """By name, the members of the call that `begin_call` has noted."""
         self._follows_reaps = False
         self.unreaped: dict[str, Member] = {}
         """By name, the members whose end the plugin has had, but not yet their reap."""
@@ -208,7 +208,7 @@ class ResyncRecord:
             self.unreaped[member.name] = member
             self._write_later(member.name)
 
-    def note_call(self, event: MemberEvent) -> bool:
+    def begin_call(self, event: MemberEvent) -> bool:
         """Note that the call for an end or a reap begins. Returns whether the file lacks that."""
         is_reap = event.kind is MemberEventKind.REAP
         begun = self._reaping if is_reap else self._ending

@@ -27,7 +27,7 @@ class MissedReaps:
         """Note whether the plugin has `member_reap`."""
         self._record.follow_reaps(has_hook=has_hook)
         if has_hook and self._unfollow is None:
-            self._unfollow = self._agent.outages.follow_remembered(self.review)
+            self._unfollow = self._agent.outages.follow_remembered(self.check_again)
         elif not has_hook:
             self.stop()
 
@@ -37,7 +37,7 @@ class MissedReaps:
             self._unfollow()
             self._unfollow = None
 
-    def review(self) -> None:
+    def check_again(self) -> None:
         """A member may have been forgotten."""
         if self._record.unreaped:
             self.may_be_due = True

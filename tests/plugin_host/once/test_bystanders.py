@@ -114,7 +114,7 @@ def test_nor_does_one_that_takes_this_member_for_failed(serf_cluster, desk, seed
 def test_an_answer_that_the_members_own_question_has_overtaken_is_ignored(monkeypatch):
     monkeypatch.setattr(peers, "BYSTANDERS_MIN", 0)
     known = peers.Peers()
-    known.note_asking("n2", now=1.5)
+    known.record_question("n2", now=1.5)
     for member in "n2", "n3":
-        known.note_lacking(member, peers.Lack(asked_at=1.0, incarnations=(1, 1)))
+        known.set_lacking(member, peers.Lack(asked_at=1.0, incarnations=(1, 1)))
     assert known.bystanders(2.0, lambda _: (1, 1)) == {"n3"}

@@ -199,7 +199,7 @@ def test_a_check_takes_the_receipt_that_has_come_while_it_was_asking(n1, n2):
     call(n2, poll := claim_deploy(n2, 5), 1)
     n1.told("n2", n2.question(poll, poll.items, 1).items[0], [], 1)
     ask(n1, check, n2, 1)
-    n1.review(check)
+    n1.apply_receipts(check)
     assert not check.open_items
 
 

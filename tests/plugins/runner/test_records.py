@@ -283,8 +283,10 @@ def test_catching_up_keeps_the_minimum_and_goes_on_when_it_can(site):
 
 @pytest.mark.slow
 def test_a_member_that_waits_to_catch_up_does_not_poll_and_begins_when_it_may(site, monkeypatch):
-    reviews, review = [], CatchUp._review
-    monkeypatch.setattr(CatchUp, "_review", lambda it: reviews.append(it.agent.name) or review(it))
+    reviews, review = [], CatchUp._reconcile
+    monkeypatch.setattr(
+        CatchUp, "_reconcile", lambda it: reviews.append(it.agent.name) or review(it)
+    )
     site = site(converge=True)
     site.miss("n4")
     for name in "n2", "n3":

@@ -120,7 +120,7 @@ def test_a_members_failure_waits_while_cloudflare_cannot_reach_the_receiver(load
 
 def test_patience_with_a_busy_receiver_ends_after_a_day():
     patience = webhook.events.everywhere.RetryBudget(1000.0)
-    patience.note(webhook.posting.HttpReply("busy", 503), 2000.0, was_sent=True)
+    patience.record_failure(webhook.posting.HttpReply("busy", 503), 2000.0, was_sent=True)
     assert (patience.lasts(87_399.0), patience.lasts(87_400.0)) == (True, False)
 
 
