@@ -8,7 +8,7 @@ from serfd.hooks import Agent
 from .timing import LOG_PAUSE
 
 
-class Refusals:
+class RefusalLog:
     """Counts the refused messages about jobs, and logs at most one every `LOG_PAUSE` seconds."""
 
     def __init__(self, agent: Agent) -> None:

@@ -41,7 +41,7 @@ class KeptRuns:
         """`on_failures` gets the file of each job's latest failed run, whenever that may be new."""
         self._on_failures = on_failures
         self._agent = agent
-        self.files = History(directory)
+        self.files = RunHistory(directory)
         self._problem = ProblemSlot(agent.report_problem)
         self._disk = DiskDeadline(agent.reactor, self._report_hanging)
 
@@ -71,7 +71,7 @@ class KeptRuns:
         self._problem.set(NodeProblem("file", cause, "check that disk") if why else None)
 
 
-class History:
+class RunHistory:
     """The files of past runs. Its methods block, so they are called in a thread."""
 
     def __init__(self, directory: Path) -> None:

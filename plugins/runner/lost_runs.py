@@ -13,7 +13,7 @@ import msgspec
 from serfd.hooks import Agent, Timer
 
 from .history import EndedRun, KeptRuns
-from .outcomes import Outcomes
+from .outcomes import JobOutcomes
 from .timing import LOOK_INTERVAL
 
 LOST: Final = "its result is lost, because serfd or the machine has stopped while it ran"
@@ -25,7 +25,7 @@ class LostRun:
 
     agent: Agent
     job_name: str
-    outcomes: Outcomes
+    outcomes: JobOutcomes
     kept_runs: KeptRuns
     _: KW_ONLY
     is_running: Callable[[], bool]

@@ -14,7 +14,7 @@ from serfd.hooks._bundled import output_without_secrets
 from .history import OUTPUT_MAX, EndedRun, KeptRuns
 from .jobs import Job, job_file
 from .lost_runs import LOST, LostRun
-from .outcomes import Outcomes
+from .outcomes import JobOutcomes
 from .run import Run, RunState
 from .timing import MARGIN
 
@@ -26,7 +26,7 @@ class Programs:
         self,
         agent: Agent,
         jobs: Mapping[str, Job],
-        outcomes: Outcomes,
+        outcomes: JobOutcomes,
     ) -> None:
         self._agent = agent
         self._jobs = jobs

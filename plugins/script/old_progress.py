@@ -13,7 +13,7 @@ import msgspec
 
 from serfd.hooks._bundled import RunRecord, sha256
 
-from .run import Run, digest
+from .run import HandlerRun, digest
 
 FILE = "receipts"
 
@@ -35,7 +35,9 @@ class OldProgress:
         self._path = Path(folder or "", FILE)
         self.exist = folder is not None and os.path.exists(self._path)
 
-    def records_of(self, run: Run, key: int, *, earlier: Sequence[Run]) -> list[RunRecord | None]:
+    def records_of(
+        self, run: HandlerRun, key: int, *, earlier: Sequence[HandlerRun]
+    ) -> list[RunRecord | None]:
         """Return a record for each part of a run; None if the script has not begun for it.
 
         `key` is the event's key in the mailbox, and `earlier` are its runs before this one.

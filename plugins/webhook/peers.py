@@ -1,4 +1,4 @@
-"""`Peers`: with the setting `once`, the members that run this webhook and agree on who posts what.
+"""`ReporterPeers`: with `once`, the members that run this webhook and agree on who posts what.
 
 All of them compute the same order for an event, and one order for all problems. The first that is
 able to post is called the reporter.
@@ -29,7 +29,7 @@ def place_in(order: Sequence[str], name: str) -> int:
     return order.index(name) if name in order else len(order)
 
 
-class Peers:
+class ReporterPeers:
     """Ranks the members that may post, and asks them. Create it in the plugin's `start`."""
 
     def __init__(self, agent: Agent, poster: Poster, tags: Mapping[str, str]) -> None:

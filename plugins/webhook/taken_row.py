@@ -5,7 +5,7 @@ from typing import NamedTuple, Self
 from serfd.hooks import Agent, RetryLater
 from serfd.hooks._bundled import HOOK, RunRecord, options_of, work_link_of
 
-from .reports import Report
+from .reports import EventReport
 
 _REQUEST_IS_OPEN = {HOOK: RunRecord(state="running")}
 
@@ -74,7 +74,7 @@ class TakenRow:
         self._link.finish(key, ending.state, ending.detail, {}, is_lost=ending.is_lost)
 
 
-def list_failure(agent: Agent, report: Report, ending: Ending) -> None:
+def list_failure(agent: Agent, report: EventReport, ending: Ending) -> None:
     """Have the host list a post that was given up, if that has no row of its own."""
     if ending.state == "failed":
         link = work_link_of(agent)

@@ -13,8 +13,8 @@ the result.
 
 Words:
 
-    drop-in      a plugin file in `drop_in_dir`. One that cannot be loaded gets a `Refusal`, and the
-                 daemon runs without it.
+    drop-in      a plugin file in `drop_in_dir`. One that cannot be loaded gets a `DropInRefusal`,
+                 and the daemon runs without it.
     resource     something that one member at a time runs, such as a floating IP. That member has a
                  *lease* on it from the *voters*.
 

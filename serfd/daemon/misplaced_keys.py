@@ -14,10 +14,10 @@ from serfd.config.services import ServiceSettings
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.config.value_checks import decode_key
 from serfd.daemon.lone_variables import names_a_variable
-from serfd.plugin_host.loading.drop_ins import Refusal
+from serfd.plugin_host.loading.drop_ins import DropInRefusal
 
 
-def refuse_unprotected_start(config: Config, refusals: Sequence[Refusal]) -> None:
+def refuse_unprotected_start(config: Config, refusals: Sequence[DropInRefusal]) -> None:
     """Raise ConfigError if the only key or RPC token protects nothing.
 
     It may be in [tags] or in the table of a refused drop-in, or be the name of a variable.

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Sequence
 
 from serfd.base.problems import NodeProblem, ProblemSet, Report
-from serfd.plugin_host.loading.drop_ins import FOLDER, PLUGIN_NAME, Refusal
+from serfd.plugin_host.loading.drop_ins import FOLDER, PLUGIN_NAME, DropInRefusal
 lazy from serfd.plugin_host.loader import LoadedPlugin
 
 _log = logging.getLogger("serfd.agent")
@@ -21,20 +21,20 @@ class RefusedDropIns:
 
     def __init__(self, report: Report) -> None:
         self._problems = ProblemSet(report)
-        self._loading_refusals: Sequence[Refusal] = ()
-        self._first_tags_refusals: dict[str, tuple[object, Refusal]] = {}
+        self._loading_refusals: Sequence[DropInRefusal] = ()
+        self._first_tags_refusals: dict[str, tuple[object, DropInRefusal]] = {}
         """By name, the plugin's instance and the failure of its `first_tags`."""
         self._loaded_names: set[str] = set()
         self.unloaded: set[str] = set()
         """The names of the drop-ins that should run, but could not be loaded."""
 
     @property
-    def current(self) -> list[Refusal]:
+    def current(self) -> list[DropInRefusal]:
         """The refusals that are listed now."""
         of_first_tags = (refusal for _, refusal in self._first_tags_refusals.values())
         return [*self._loading_refusals, *of_first_tags]
 
-    def loaded(self, plugins: Sequence[LoadedPlugin], refusals: Sequence[Refusal]) -> None:
+    def loaded(self, plugins: Sequence[LoadedPlugin], refusals: Sequence[DropInRefusal]) -> None:
         """Take the outcome of the start or of a reload in place of the previous one."""
         # A failure of `first_tags` stays listed only if the reload has kept that plugin object.
         instances = {id(plugin.plugin) for plugin in plugins}
@@ -57,18 +57,20 @@ class RefusedDropIns:
         """List a plugin whose hook `first_tags` has failed; an empty `why` ends that problem."""
         self._first_tags_refusals.pop(plugin.name, None)
         if why:
-            refusal = Refusal(plugin.name, f"{why}; it runs without these tags", is_running=True)
+            refusal = DropInRefusal(
+                plugin.name, f"{why}; it runs without these tags", is_running=True
+            )
             self._first_tags_refusals[plugin.name] = plugin.plugin, refusal
             _log.error("%s", _cause(refusal))
         self._problems.replace(map(_problem, self.current))
 
 
-def _cause(refusal: Refusal) -> str:
+def _cause(refusal: DropInRefusal) -> str:
     state = "is faulty" if refusal.is_running else "is not loaded"
     return f"drop-in {refusal.name} {state}: {refusal.fault}"
 
 
-def _problem(refusal: Refusal) -> NodeProblem:
+def _problem(refusal: DropInRefusal) -> NodeProblem:
     return NodeProblem(
         "plugin",
         _cause(refusal),

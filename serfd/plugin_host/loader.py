@@ -34,7 +34,7 @@ from serfd.plugin_host.interpreter.plugin_modules import forget_module, loaded_m
 from serfd.plugin_host.loading.building import LoadedPlugin as LoadedPlugin
 from serfd.plugin_host.loading.building import Prepared, build, prepare
 from serfd.plugin_host.loading.checking import UnknownKeys, typed_settings
-from serfd.plugin_host.loading.drop_ins import DropIns, Refusal, is_switched_off, plugins_in
+from serfd.plugin_host.loading.drop_ins import DropInRefusal, DropIns, is_switched_off, plugins_in
 from serfd.plugin_host.loading.finding import (
     Found,
     InstalledPlugin,
@@ -156,7 +156,7 @@ class _Enabled:
                 f"{ABOVE_TABLES}; comment out a key that is the plugin's own"
             )
             with_value = tuple(filter(table.get, keys))
-            self.drop_ins.refusals.append(Refusal(name, why, unknown_keys=with_value))
+            self.drop_ins.refusals.append(DropInRefusal(name, why, unknown_keys=with_value))
 
 
 @dataclass(eq=False, repr=False)
@@ -179,7 +179,7 @@ class Loader:
     """The directory of the plugins that come with serfd."""
     spawn: Final["Spawn | None"] = None
     """Starts a plugin's own process; by default a real one."""
-    refused: Callable[[Refusal], None] | None = None
+    refused: Callable[[DropInRefusal], None] | None = None
     """Gets each file of `drop_in_dir` that cannot be loaded. Such a file is then left out, or its
     plugin of `held` or `failed` is returned. By default it is an error like any other."""
     is_start: bool = False
@@ -269,7 +269,9 @@ class Loader:
             # After its message and its first key, `UnknownKeys` has the keys with a value.
             unknown = error.args[2:] if isinstance(error, UnknownKeys) else ()
             why = " ".join(why.split())
-            self.refused(Refusal(name, why, is_running=kept is not None, unknown_keys=unknown))
+            self.refused(
+                DropInRefusal(name, why, is_running=kept is not None, unknown_keys=unknown)
+            )
             return kept
 
     async def _check(self, name: str, table: Mapping[str, Any]) -> LoadedPlugin | Prepared | Child:

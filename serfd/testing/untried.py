@@ -15,7 +15,7 @@ from unittest.mock import patch
 from twisted.internet.defer import Deferred
 
 from serfd.plugin_host.api.plugin_agent import TimedCall
-from serfd.plugin_host.api.subscriptions import Caller, End, Step, Subscriptions
+from serfd.plugin_host.api.subscriptions import End, FunctionCaller, Step, Subscriptions
 from serfd.plugin_host.hook_caller import HookCaller
 from serfd.system.timer import Timer
 from serfd.testing.cluster import SerfCluster
@@ -77,7 +77,7 @@ def unused_timers() -> Iterator[list[str]]:
     set_timer = Subscriptions.timer
 
     def timer(self: Subscriptions, delay: float, step: Step, *, is_repeated: bool) -> End:
-        def due(caller: Caller) -> Deferred[object]:
+        def due(caller: FunctionCaller) -> Deferred[object]:
             called.add(name)
             return step(caller)
 

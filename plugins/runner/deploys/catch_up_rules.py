@@ -10,7 +10,7 @@ from enum import Enum, auto
 
 
 @dataclass(frozen=True, kw_only=True)
-class Facts:
+class CatchUpFacts:
     """What one member knows about itself and one service."""
 
     differs: bool
@@ -63,14 +63,14 @@ class CatchUpAction(Enum):
         return self in (CatchUpAction.WAIT, CatchUpAction.SERVE, CatchUpAction.BEGIN)
 
 
-def keeps_hold(facts: Facts) -> bool:
+def keeps_hold(facts: CatchUpFacts) -> bool:
     """Whether a service that the member has withdrawn at its start stays withdrawn."""
     is_decided = facts.is_informed or facts.has_waited
     catches_up = facts.differs and facts.can_converge and not (facts.is_braked or facts.is_returned)
     return not is_decided or (catches_up and facts.others_serve)
 
 
-def next_action(facts: Facts) -> CatchUpAction:
+def next_action(facts: CatchUpFacts) -> CatchUpAction:
     """Return what the member does next."""
     # An attempt under way is not called off here. It makes `has_tried` true itself, which would
     # otherwise read as a failure.

@@ -22,7 +22,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Timer, Withdrawal
 
 from ..jobs import DRAIN_TIME_MAX
-from ..outcomes import Outcomes
+from ..outcomes import JobOutcomes
 from ..programs import Programs
 from ..run import Run
 from ..timing import ASK_INTERVAL, QUIET_TIME, RETURN_TIME
@@ -54,7 +54,7 @@ class HostRollout:
     slot: RolloutSlot | SoloSlot
     withdrawals: Withdrawals
     reporter: Reporter
-    outcomes: Outcomes
+    outcomes: JobOutcomes
 
     def __post_init__(self) -> None:
         agent = self.agent

@@ -11,7 +11,7 @@ from serfd.hooks import Agent, Timer
 from serfd.hooks._bundled import may_act, situation_of
 
 from ..jobs import Job
-from ..outcomes import Outcomes
+from ..outcomes import JobOutcomes
 from ..timing import ROLLBACK_INTERVAL
 from .catch_up import CatchUp
 
@@ -23,7 +23,7 @@ class RollbackWatch:
         self,
         agent: Agent,
         jobs: Mapping[str, Job],
-        outcomes: Outcomes,
+        outcomes: JobOutcomes,
         catch_ups: Mapping[str, CatchUp],
     ) -> None:
         """`catch_ups` has the `CatchUp` of each service, by its name in lower case."""

@@ -1,8 +1,8 @@
-"""`Schedule`: makes a run of each occurrence of a job, and reports those that are missed.
+"""`JobSchedule`: makes a run of each occurrence of a job, and reports those that are missed.
 
 A job with `once` runs only on the member that holds its lease, so its `OnceJob` has the timer and
-calls `begin`. `Outcomes` stores each job's problem and its next occurrence on this member, by which
-a restart finds the missed ones.
+calls `begin`. `JobOutcomes` stores each job's problem and its next occurrence on this member, by
+which a restart finds the missed ones.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -18,7 +18,7 @@ from serfd.hooks._bundled import boot_id_of
 
 from ..dispatcher import Dispatcher
 from ..jobs import Job, job_file
-from ..outcomes import Outcomes
+from ..outcomes import JobOutcomes
 from ..run import Run, Runs
 from ..timing import CLOCK_CHECK
 from .once import COUNTED_MAX, OnceJob
@@ -26,14 +26,14 @@ from .successes import Successes
 
 
 @dataclass(eq=False, repr=False)
-class Schedule:
+class JobSchedule:
     """The timers of the jobs with `every` or `cron`, and the leases of those with `once`."""
 
     agent: Agent
     jobs: Mapping[str, Job]
     _: KW_ONLY
     runs: Runs
-    outcomes: Outcomes
+    outcomes: JobOutcomes
     dispatcher: Dispatcher
     keep: Callable[[StateFile], None]
     """Gets each file that the schedule stores."""

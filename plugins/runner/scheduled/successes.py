@@ -14,7 +14,7 @@ from serfd.hooks import Agent, NoAnswer, Status, Timer, Topic
 from serfd.hooks._bundled import request
 
 from ..jobs import Job
-from ..outcomes import Outcomes
+from ..outcomes import JobOutcomes
 from ..timing import SUCCESS_INTERVAL
 from .once import OnceJob
 
@@ -34,7 +34,7 @@ class Successes:
     jobs: Mapping[str, Job]
     once: Mapping[str, OnceJob]
     """The lease of each job with `once`."""
-    outcomes: Outcomes
+    outcomes: JobOutcomes
 
     def __post_init__(self) -> None:
         self._rounds = count()

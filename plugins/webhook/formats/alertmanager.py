@@ -13,7 +13,7 @@ from serfd.hooks import Agent, Member, UserEvent, readable
 from serfd.hooks._bundled import is_alive, timestamp
 
 from ..alert import MEMBER, Alert
-from ..reports import PROBLEMS, SERVICE_CHANGED, Report
+from ..reports import PROBLEMS, SERVICE_CHANGED, EventReport
 from ..timing import BACKDATING, LIFETIME, PROBLEM_LIFETIME, TIMEOUT_MAX
 from .own import Format, encode, text_of
 from .sentences import failure_of, lines_of, names_of, plain, tags_of
@@ -34,7 +34,7 @@ class Alerts(Format):
         self._labels = labels
         self._timeout = timeout
 
-    def body(self, report: Report) -> bytes:
+    def body(self, report: EventReport) -> bytes:
         """Return the alerts of an event. Any change of a member but its failure resolves one."""
         if isinstance(report.what, UserEvent):
             return encode([self._of_user_event(report, report.what)])
@@ -88,7 +88,7 @@ class Alerts(Format):
             return PROBLEM_LIFETIME
         return self._timeout if alert.name == MEMBER else LIFETIME
 
-    def _of_user_event(self, report: Report, event: UserEvent) -> dict[str, Any]:
+    def _of_user_event(self, report: EventReport, event: UserEvent) -> dict[str, Any]:
         """Return an alert without an end, which lasts for Alertmanager's `resolve_timeout`."""
         own = {"alertname": "SerfUserEvent", "event": event.name, "ltime": str(event.ltime)}
         (summary,) = lines_of(report, plain)

@@ -8,7 +8,7 @@ from serfd.hooks import Instance, Member, UserEvent, readable
 from serfd.hooks._bundled import timestamp
 
 from ..alert import Alert, severity_of
-from ..reports import Report
+from ..reports import EventReport
 
 
 class Format:
@@ -27,20 +27,20 @@ class Format:
         self.node = node
         """The name of the node that reports."""
 
-    def body(self, report: Report) -> bytes:
+    def body(self, report: EventReport) -> bytes:
         """Return the body for an attempt that is made now."""
         return encode(fields_of(report, self.node))
 
-    def shorter_body(self, report: Report) -> bytes | None:
+    def shorter_body(self, report: EventReport) -> bytes | None:
         """Return a body for a receiver that may have found `body` too long, if there is one."""
         return None
 
-    def bare_body(self, report: Report) -> bytes | None:
+    def bare_body(self, report: EventReport) -> bytes | None:
         """Return a body with a short text and no markup, if the format has a text for people."""
         return None
 
 
-def fields_of(report: Report, node: str) -> dict[str, Any]:
+def fields_of(report: EventReport, node: str) -> dict[str, Any]:
     """Return the fields of serfd's own format."""
     fields: dict[str, Any] = {
         "id": report.id,

@@ -19,7 +19,7 @@ from serfd.hooks import (
 from serfd.hooks._bundled import cut
 
 from ..alert import INSTANCE, MEMBER, PROBLEM, Alert, is_withdrawn
-from ..reports import Report
+from ..reports import EventReport
 from .own import text_of
 
 NAMED_MAX = 15
@@ -64,7 +64,7 @@ class Quote(Protocol):
     def __call__(self, value: str, length_max: int = VALUE_MAX, /) -> str: ...
 
 
-def lines_of(report: Report, quote: Quote, length_max: int = sys.maxsize) -> list[str]:
+def lines_of(report: EventReport, quote: Quote, length_max: int = sys.maxsize) -> list[str]:
     """Return the report in words, as lines that together have at most `length_max` characters.
 
     Lines that do not fit, and those beyond `NAMED_MAX`, are only counted, in a last line.
@@ -102,7 +102,7 @@ def names_of(names: Sequence[str], most: int = PLACES_MAX) -> str:
     return ", ".join(map(plain, names[:most])) + more
 
 
-def _all_lines(report: Report, quote: Quote) -> list[str]:
+def _all_lines(report: EventReport, quote: Quote) -> list[str]:
     """Return a line for each member, problem or kind of change, or one for a user event."""
     if isinstance(report.what, UserEvent):
         text = text_of(report.what)
@@ -210,7 +210,7 @@ def _place_of(alert: Alert) -> str:
     return member if instance is None else f"{instance} on {member}"
 
 
-def _lines_of_changes(report: Report, quote: Quote) -> list[str]:
+def _lines_of_changes(report: EventReport, quote: Quote) -> list[str]:
     """Return a line for each group of a service's instances that have changed in the same way.
 
     For example: `shop on n2, n3 is critical: 503; 1 of 3 healthy`.

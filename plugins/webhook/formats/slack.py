@@ -2,7 +2,7 @@
 
 from serfd.hooks._bundled import timestamp
 
-from ..reports import Report
+from ..reports import EventReport
 from .own import Format, encode
 from .sentences import SHORT_TEXT_MAX, as_code, escaped, lines_of, plain, shortened, without_markup
 
@@ -24,7 +24,7 @@ class Slack(Format):
     is_for_people = True
     has_keys = False
 
-    def body(self, report: Report) -> bytes:
+    def body(self, report: EventReport) -> bytes:
         """Return the message, with a block for each line."""
         lines = [shortened(line, BLOCK_MAX) for line in lines_of(report, escaped)]
         blocks = [{"type": "section", "text": _plain(line)} for line in lines]
@@ -37,7 +37,7 @@ class Slack(Format):
             }
         )
 
-    def bare_body(self, report: Report) -> bytes:
+    def bare_body(self, report: EventReport) -> bytes:
         """Return one short text without blocks, for a receiver that has refused `body`."""
         text = "\n".join(lines_of(report, plain, SHORT_TEXT_MAX))
         return encode({"text": without_markup(text), **_AS_IT_IS})

@@ -1,4 +1,4 @@
-"""`Template`: a body that the user has written, with variables such as `$name`.
+"""`BodyTemplate`: a body that the user has written, with variables such as `$name`.
 
 A JSON template is parsed first, and its variables are replaced within the parsed strings. So no
 value can end a string, whatever the template looks like.
@@ -14,7 +14,7 @@ from urllib.parse import quote_plus, unquote_plus
 
 from serfd.hooks import UserEvent, readable
 
-from ..reports import Report
+from ..reports import EventReport
 from .own import Format, encode, fields_of
 from .sentences import SHORT_TEXT_MAX, Quote, as_code, length_of, lines_of, plain, without_markup
 
@@ -44,7 +44,7 @@ class _Text(string.Template):
     braceidpattern = r"[a-z]+|tags\.[^{}]+"
 
 
-class Template(Format):
+class BodyTemplate(Format):
     """Builds a post's body from the user's template; a variable that an event lacks is empty."""
 
     def __init__(
@@ -75,16 +75,16 @@ class Template(Format):
         self.is_for_people = not variables.isdisjoint(_IN_WORDS) and "problems" not in variables
         self.has_keys = not variables.isdisjoint(("key", "problems"))
 
-    def body(self, report: Report) -> bytes:
+    def body(self, report: EventReport) -> bytes:
         """Return the body, in which each value is encoded as the content type requires."""
         return self._body(report, self._text_max or sys.maxsize)
 
-    def shorter_body(self, report: Report) -> bytes | None:
+    def shorter_body(self, report: EventReport) -> bytes | None:
         """Return the body with texts of `SHORT_TEXT_MAX`, unless `text_max` is set or they fit."""
         shorter = self._body(report, self._text_max or SHORT_TEXT_MAX)
         return None if shorter == self.body(report) else shorter
 
-    def bare_body(self, report: Report) -> bytes | None:
+    def bare_body(self, report: EventReport) -> bytes | None:
         """Return the body with short texts that have no markup, not even the template's own.
 
         A text is a JSON string, a form's field or a plain body with `$summary` or `$markdown`.
@@ -116,7 +116,7 @@ class Template(Format):
             case "text/plain":
                 return str(string(self._parsed)).encode()
 
-    def _body(self, report: Report, text_max: int) -> bytes:
+    def _body(self, report: EventReport, text_max: int) -> bytes:
         known = self._values(report)
 
         def values(source: str) -> dict[str, Any]:
@@ -148,7 +148,7 @@ class Template(Format):
                 )
             self._variables.add(name)
 
-    def _values(self, report: Report) -> dict[str, Any]:
+    def _values(self, report: EventReport) -> dict[str, Any]:
         """Return the values of the variables for a report, except `$summary` and `$markdown`."""
         values = fields_of(report, self.node)
         # The variables for one problem, change or member describe the first in the report.
@@ -168,7 +168,11 @@ class Template(Format):
 
 
 def _in_words(
-    report: Report, source: str, known: Mapping[str, Any], text_max: int, quote: Quote | None = None
+    report: EventReport,
+    source: str,
+    known: Mapping[str, Any],
+    text_max: int,
+    quote: Quote | None = None,
 ) -> dict[str, str]:
     """Return the values of `$summary` and `$markdown` for the template string `source`.
 

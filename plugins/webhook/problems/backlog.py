@@ -10,8 +10,8 @@ from typing import TypeAlias
 
 from ..alert import Alert
 from ..formats.own import Format
-from ..posting import Refusals
-from ..reports import Report
+from ..posting import FailedAttempts
+from ..reports import EventReport
 
 SPLIT_AFTER = 3
 """The refusals after which a message is split."""
@@ -25,8 +25,8 @@ class Backlog:
 
     def __init__(self, format_: Format) -> None:
         self._format = format_
-        self._refusals: dict[_State, Refusals] = {}
-        self._attempted: dict[_State, Report] = {}
+        self._refusals: dict[_State, FailedAttempts] = {}
+        self._attempted: dict[_State, EventReport] = {}
         """The reports that were not accepted, by their first alert."""
 
     def next_post(self, news: Sequence[Alert]) -> list[Alert]:
@@ -52,7 +52,7 @@ class Backlog:
             else least_refused[: (len(least_refused) + 1) // 2]
         )
 
-    def as_first_attempted(self, report: Report) -> Report:
+    def as_first_attempted(self, report: EventReport) -> EventReport:
         """Return a report with the id and time of an earlier attempt to post the same, if any."""
         states = [*map(_state, report.alerts)]
         earlier = self._attempted.get(states[0])
@@ -61,9 +61,9 @@ class Backlog:
         self._attempted[states[0]] = report
         return report
 
-    def refusals(self, alert: Alert) -> Refusals:
+    def refusals(self, alert: Alert) -> FailedAttempts:
         """Return how often, and since when, the receiver has refused a post with this alert."""
-        return self._refusals.get(_state(alert), Refusals())
+        return self._refusals.get(_state(alert), FailedAttempts())
 
     def refused(self, alerts: Sequence[Alert], now: float) -> None:
         """Note that the receiver has answered a post of these alerts, and not accepted it."""

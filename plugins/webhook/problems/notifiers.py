@@ -12,7 +12,7 @@ from serfd.hooks import Agent, readable
 from ..alert import MEMBER, Alert
 from ..formats.alertmanager import Alerts
 from ..posting import Poster
-from ..reports import PROBLEMS, Report, new_id
+from ..reports import PROBLEMS, EventReport, new_id
 from ..timing import PROBLEM_REPEAT_INTERVAL, RECONCILE_INTERVAL, REPEAT_INTERVAL
 from .alert_rules import ProblemSnapshot
 from .backlog import Backlog
@@ -99,7 +99,7 @@ class MessageNotifier:
     async def _post(self, news: list[Alert]) -> bool:
         agent = self.agent
         backlog = self._backlog
-        report = Report(new_id(agent), agent.wall_clock(), PROBLEMS, (), alerts=news)
+        report = EventReport(new_id(agent), agent.wall_clock(), PROBLEMS, (), alerts=news)
         # A retry of the same alerts keeps the id and the time of the first attempt.
         report = backlog.as_first_attempted(report)
         reply = await self.poster.post_once(report, backlog.refusals(news[0]))

@@ -23,7 +23,7 @@ from serfd.hooks._bundled import may_act, situation_of
 from ..alert import INSTANCE, Alert
 from ..formats.alertmanager import Alerts
 from ..posting import Poster
-from ..reports import Report
+from ..reports import EventReport
 from ..timing import (
     GATHER_TIME,
     INTERVAL,
@@ -117,7 +117,7 @@ class Reconciler:
             self._reconnection.standby_connected()
         self._timer.set_within(GATHER_TIME)
 
-    def _event_accepted(self, report: Report) -> None:
+    def _event_accepted(self, report: EventReport) -> None:
         if self._announcements.accepted(report):
             self._timer.set_within(0)
 

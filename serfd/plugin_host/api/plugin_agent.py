@@ -47,7 +47,13 @@ from serfd.plugin_host.api.plugin_ports import PluginPorts
 from serfd.plugin_host.api.plugin_threads import PluginThreads
 from serfd.plugin_host.api.plugin_topics import PluginTopics, Reply, name_on_the_wire
 from serfd.plugin_host.api.retries import Retries
-from serfd.plugin_host.api.subscriptions import Caller, Failures, Listener, Step, Subscriptions
+from serfd.plugin_host.api.subscriptions import (
+    FailuresInARow,
+    FunctionCaller,
+    Listener,
+    Step,
+    Subscriptions,
+)
 from serfd.plugin_host.interpreter.unawaited import if_unawaited, report_if_unhandled
 from serfd.protocol.formats import ignored
 from serfd.protocol.gossip.questions import Question
@@ -669,7 +675,7 @@ class PluginAgent(ClusterAgent):
         return call, retries.end
 
     @checked
-    def serve(self, caller: Caller | None) -> None:
+    def serve(self, caller: FunctionCaller | None) -> None:
         """Start the plugin's timers, listeners, log followers and answers to other members.
 
         `caller` runs the plugin's function for each of them. With None, all of them stop but the
@@ -724,7 +730,7 @@ class PluginAgent(ClusterAgent):
 def retries_of(agent: PluginAgent, call_again: Callable[[], object]) -> Retries:
     """Return the `Retries` for one of a plugin's functions; `call_again` repeats the call."""
     # This is no method of the agent, because that would make it part of the plugin API.
-    return Retries(Timer.in_plugin(agent, call_again), Failures(agent._subscriptions))
+    return Retries(Timer.in_plugin(agent, call_again), FailuresInARow(agent._subscriptions))
 
 
 def _too_early(method: str) -> RuntimeError:
@@ -739,7 +745,7 @@ class TimedCall:
 
     function: "partial[object]"
 
-    def __call__(self, caller: Caller) -> Deferred[object]:
+    def __call__(self, caller: FunctionCaller) -> Deferred[object]:
         """Call the function as a hook is called."""
         return caller.call(self.function)
 

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent import asking
 from serfd.agent.asking import Carrier, Encoding, NoAnswer, Topic
-from serfd.plugin_host.api.subscriptions import Caller, End, Subscriptions
+from serfd.plugin_host.api.subscriptions import End, FunctionCaller, Subscriptions
 from serfd.protocol.gossip.questions import Question
 
 MESSAGE_MAX = 1024
@@ -93,7 +93,7 @@ class _Replies(Struct, eq=False):
     _carrier: Carrier
     _topic: Topic[Any, Any]
     _reply: Reply[Any, Any]
-    _caller: Caller
+    _caller: FunctionCaller
     _copies_under_way: dict[tuple[str, bytes], deque[Question]] = {}
     """By member and payload, the copies of each question that is being worked on."""
 

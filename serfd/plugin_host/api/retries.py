@@ -6,7 +6,7 @@ from functools import wraps
 from inspect import isawaitable
 
 from serfd.base.limits import Backoff
-from serfd.plugin_host.api.subscriptions import Failures
+from serfd.plugin_host.api.subscriptions import FailuresInARow
 from serfd.plugin_host.hook_calls import RetryLater
 from serfd.system.timer import Timer
 
@@ -24,7 +24,7 @@ def pause_after(error: BaseException, failures: int) -> float:
 class Retries:
     """Counts the failures of one function in a row, and sets a timer for the next attempt."""
 
-    def __init__(self, timer: Timer, failures: Failures) -> None:
+    def __init__(self, timer: Timer, failures: FailuresInARow) -> None:
         """The function of `timer` must cause another call."""
         self._timer = timer
         self._failures = failures

@@ -23,7 +23,7 @@ End: TypeAlias = Callable[[], None]
 Listener: TypeAlias = Callable[[Sequence[str]], Awaitable[None] | None]
 
 
-class Caller(Protocol):
+class FunctionCaller(Protocol):
     """Calls a plugin's own functions as it calls hooks: with limits, log and counters."""
 
     clock: IReactorTime
@@ -39,8 +39,8 @@ class Caller(Protocol):
         """Return the fix for an error and the plugin's own `FILE:LINE`; each empty if unknown."""
 
 
-Step: TypeAlias = Callable[[Caller], Deferred[object]]
-"""What a timer does when it is due: it calls a plugin's function through the `Caller`."""
+Step: TypeAlias = Callable[[FunctionCaller], Deferred[object]]
+"""What a timer does when it is due: it calls a plugin's function through the `FunctionCaller`."""
 
 
 class Subscriptions:
@@ -50,7 +50,7 @@ class Subscriptions:
     """
 
     def __init__(self) -> None:
-        self.caller: Caller | None = None
+        self.caller: FunctionCaller | None = None
         """None unless the plugin runs."""
         self._end_by_begin: dict[Callable[[], End], End | None] = {}
         """A subscription has no `End` until the plugin runs."""
@@ -65,7 +65,7 @@ class Subscriptions:
         if end := self._end_by_begin.pop(begin, None):
             end()
 
-    def serve(self, caller: Caller | None) -> None:
+    def serve(self, caller: FunctionCaller | None) -> None:
         """Begin all subscriptions; with None, end them."""
         self.caller = caller
         for begin in tuple(self._end_by_begin):
@@ -92,7 +92,7 @@ class Subscriptions:
                 end()  # otherwise it would get the log lines of its own error, and fail again
                 raise
 
-        def poll(caller: Caller) -> Deferred[object]:
+        def poll(caller: FunctionCaller) -> Deferred[object]:
             if not lines:
                 return succeed(None)
             # What the listener logs in this call is not passed to listeners, or it would never end.
@@ -108,14 +108,14 @@ class Subscriptions:
         return end
 
 
-class Failures(Struct, eq=False):
+class FailuresInARow(Struct, eq=False):
     """Counts a repeated function's failures in a row; too many show the plugin as failing."""
 
     _owner: Subscriptions
     interval: float = 0.0
     """The seconds between two calls, if those are fixed."""
     count: int = 0
-    _caller_showing_failure: Caller | None = None
+    _caller_showing_failure: FunctionCaller | None = None
     _has_ended: bool = False
 
     def record_call(self, *, has_failed: bool) -> None:
@@ -146,7 +146,7 @@ class _Timer:
     """The next call, or the one under way; None after the end."""
 
     def __post_init__(self) -> None:
-        self._failures = Failures(self._owner, interval=self._delay)
+        self._failures = FailuresInARow(self._owner, interval=self._delay)
 
     def begin(self) -> End:
         caller = self._owner.caller
@@ -160,7 +160,7 @@ class _Timer:
         if call is not None and call.active():
             call.cancel()
 
-    def _due(self, caller: Caller) -> None:
+    def _due(self, caller: FunctionCaller) -> None:
         if not self.is_repeated:
             self._owner.end(self.begin)
         _ = self._step(caller).addCallback(self._ended)

@@ -40,7 +40,7 @@ class Wait(NamedTuple):
 IDLE = Wait()
 
 
-class Owner(Protocol):
+class LaneOwner(Protocol):
     """All that a lane needs to know of its plugin."""
 
     def next_row(self, lane: Lane, /) -> Row | Wait:
@@ -64,7 +64,7 @@ def lane_for(event: Logged) -> str:
 class Lane:
     """Begins a row only from its own timer, never inside the code that has woken it."""
 
-    def __init__(self, kind: str, owner: Owner, table: Table, clock: IReactorTime) -> None:
+    def __init__(self, kind: str, owner: LaneOwner, table: Table, clock: IReactorTime) -> None:
         self.kind = kind
         self._owner = owner
         self._table = table

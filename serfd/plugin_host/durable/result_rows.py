@@ -11,7 +11,7 @@ from serfd.agent.event_outcomes import OutcomeState
 from serfd.base.text import cut, escape_line
 from serfd.plugin_host.delivery.row import PastEvent, Row, past_of
 from serfd.plugin_host.delivery.table import ENDED_MAX, LATEST_MAX, RESULT_AGE_MAX, Table
-from serfd.plugin_host.durable.journal_file import Result, Slot
+from serfd.plugin_host.durable.journal_file import Result, ResultSlot
 
 DETAIL_MAX = 200
 """The most characters of a stored result's detail."""
@@ -44,15 +44,15 @@ class ResultRows:
         done = (row for row in rows if row.state is not OutcomeState.FAILED)
         table.latest += sorted(done, key=lambda row: row.ended_at)[-LATEST_MAX:]
 
-    def entry_for(self, row: Row) -> tuple[Slot, Result]:
+    def entry_for(self, row: Row) -> tuple[ResultSlot, Result]:
         """Return what to store for a row that has ended, and where."""
         past = past_of(row)
         if past.kind == "user":
             self._last_user_event = serial = self._last_user_event + 1
-            slot = Slot(serial % ENDED_MAX)
+            slot = ResultSlot(serial % ENDED_MAX)
         else:
             self._last_change = serial = self._last_change + 1
-            slot = Slot(ENDED_MAX + serial % ENDED_MAX)
+            slot = ResultSlot(ENDED_MAX + serial % ENDED_MAX)
         detail = cut(escape_line(row.detail), DETAIL_MAX) if row.detail else ""
         ending = row.state.value, row.attempts, detail, row.by
         return slot, Result(serial, self._member, *ending, *astuple(past))

@@ -1,6 +1,6 @@
 """The files of `drop_in_dir`, which are plugins without being named in the configuration.
 
-A drop-in that cannot be loaded yields a `Refusal`.
+A drop-in that cannot be loaded yields a `DropInRefusal`.
 
 The table of a drop-in that is switched off may stay. A key there with the name of a top-level
 setting is still refused, because it may be misplaced.
@@ -31,7 +31,7 @@ _IGNORED_FOLDER = re.compile(r"[_#].*|.*[.~].*|tests?|venv", re.S)
 """The same for folders, and copies such as `name.bak`, `name.dpkg-old` and `name~`."""
 
 
-class Refusal(NamedTuple):
+class DropInRefusal(NamedTuple):
     """Why an entry of `drop_in_dir`, or the whole directory, is not loaded as it stands."""
 
     name: str
@@ -58,7 +58,7 @@ class DropIns:
         """The names of the plugins' files and folders, without `.py`, sorted."""
         self.tables: dict[str, dict[str, Any]] = {}
         """An empty table for each of these that no table of the configuration uses."""
-        self.refusals: list[Refusal] = []
+        self.refusals: list[DropInRefusal] = []
         """The entries that seem to be meant as plugins but cannot be loaded."""
         self.is_unreadable = False
         if not config.drop_in_dir:
@@ -69,19 +69,19 @@ class DropIns:
         except (OSError, ValueError) as error:
             self.is_unreadable = True
             why = f"cannot read drop_in_dir {config.drop_in_dir!r}: {why_unreadable(error)}"
-            self.refusals.append(Refusal(FOLDER, why))
+            self.refusals.append(DropInRefusal(FOLDER, why))
         used = _files_in_use(config.plugins)
         for file in self.files:
             if file in used:
                 continue
             if file in config.plugins:
                 why = f"{folder / file}: [plugins.{file}] gives this name to another plugin"
-                self.refusals.append(Refusal(f"{file}.py", f"{why}; rename one of them"))
+                self.refusals.append(DropInRefusal(f"{file}.py", f"{why}; rename one of them"))
             elif len(self.tables) < DROP_INS_MAX:
                 self.tables[file] = {}
             else:
                 why = f"{folder} has more than {DROP_INS_MAX} plugins without a table"
-                self.refusals.append(Refusal(FOLDER, f"{why}; the first too many is {file}"))
+                self.refusals.append(DropInRefusal(FOLDER, f"{why}; the first too many is {file}"))
                 break
 
 
@@ -147,10 +147,10 @@ def _files_in_use(tables: Mapping[str, Mapping[str, Any]]) -> set[str]:
     return {str(table.get("plugin", name)) for name, table in tables.items()}
 
 
-def _scan(folder: Path) -> tuple[list[str], list[Refusal]]:
+def _scan(folder: Path) -> tuple[list[str], list[DropInRefusal]]:
     """Return the names of a directory's plugins, and the entries that are almost plugins."""
     files: list[str] = []
-    refusals: list[Refusal] = []
+    refusals: list[DropInRefusal] = []
     for entry in sorted(os.listdir(folder)):
         path = folder / entry
         why = ""
@@ -174,5 +174,5 @@ def _scan(folder: Path) -> tuple[list[str], list[Refusal]]:
         if not why:
             files.append(name)
         elif len(refusals) < DROP_INS_MAX:
-            refusals.append(Refusal(entry, f"{path}: {why}"))
+            refusals.append(DropInRefusal(entry, f"{path}: {why}"))
     return files, refusals

@@ -34,7 +34,7 @@ from serfd.plugin_host.delivery.table import Table
 from serfd.plugin_host.hook_calls import HookResult, Outcome, call_for
 from serfd.plugin_host.once import turns
 from serfd.plugin_host.once.absent_members import AbsentMembers
-from serfd.plugin_host.once.catch_up import CatchUp
+from serfd.plugin_host.once.catch_up import OutcomeCatchUp
 from serfd.plugin_host.once.change_history import Item, digest_of
 from serfd.plugin_host.once.departure import Departure
 from serfd.plugin_host.once.hook_health import HookHealth
@@ -51,7 +51,7 @@ from serfd.plugin_host.once.messages import (
     OnceAnswer,
     OnceQuestion,
     Purpose,
-    Refusal,
+    RefusalKind,
 )
 from serfd.plugin_host.once.notices import Notices
 from serfd.plugin_host.once.outcomes import SharedOutcomes
@@ -67,7 +67,7 @@ Shared: TypeAlias = MemberEvent | UserEvent
 log = logging.getLogger("serfd.hooks.runner")
 
 
-class Instance(Protocol):
+class PluginInstance(Protocol):
     """What a coordinator needs of the plugin's present instance. `Once` has the docstrings."""
 
     mailbox: Mailbox
@@ -133,7 +133,7 @@ class Coordinator:
         self._table = table
         mailbox = table.waiting
         self._now: Callable[[], float] = agent.reactor.seconds
-        self._instance: Instance
+        self._instance: PluginInstance
         self.ledger = ledger = Ledger(agent.name, self._now())
         """What this member knows of the events, and of the other members' calls for them."""
         self.hook_health = HookHealth()
@@ -167,7 +167,7 @@ class Coordinator:
         self.departure = Departure(
             agent, plugin, ledger.peers, self.view, running=self._running, queued=self._queued
         )
-        self.catch_up = CatchUp(agent, table, ledger, poller, self._caught_up)
+        self.catch_up = OutcomeCatchUp(agent, table, ledger, poller, self._caught_up)
         self.catch_up.met(self.view.others())
         self._absent = AbsentMembers(agent, poller, lambda event: self._instance.put(event))
         # After a power cut of all, nobody has seen the absent members fail. A coordinator that a
@@ -176,7 +176,7 @@ class Coordinator:
             self._absent.begin()
         self._under_way: list[Shared] = []
         """The event that has left the mailbox for an attempt; briefly two during a reload."""
-        self._refusals: BoundedMap[bytes, Refusal] = BoundedMap(MAILBOX_SIZE)
+        self._refusals: BoundedMap[bytes, RefusalKind] = BoundedMap(MAILBOX_SIZE)
         """By digest, what this member answers as `refusal`."""
         self._overtaken: BoundedMap[bytes, None] = BoundedMap(MAILBOX_SIZE)
         """The digests of the events whose next attempt is `OVERTAKEN`."""
@@ -196,7 +196,7 @@ class Coordinator:
             intake.follow_from_failed(lambda event: poller.record_from_failed(digest_of(event))),
         )
 
-    def attach(self, instance: Instance) -> None:
+    def attach(self, instance: PluginInstance) -> None:
         """Serve a new instance of the plugin."""
         self._instance = instance
         # The previous instance may have left a script running.
@@ -268,7 +268,7 @@ class Coordinator:
             return self.UNATTENDED
         return self._later("a member with the `once_tags`")
 
-    def report_refusal(self, event: UserEvent, refusal: Refusal) -> None:
+    def report_refusal(self, event: UserEvent, refusal: RefusalKind) -> None:
         """Tell those who claim an event how it has fared with this member's webhook."""
         self._refusals[digest_of(event)] = refusal
 

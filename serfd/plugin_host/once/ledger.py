@@ -34,7 +34,7 @@ from serfd.plugin_host.once.messages import (
     OnceQuestion,
     Passed,
     Purpose,
-    Refusal,
+    RefusalKind,
 )
 from serfd.plugin_host.once.peers import Peers
 from serfd.plugin_host.once.replacements import Replacements
@@ -82,7 +82,7 @@ class Poll(Struct):
     """Whether the user event has failed on a member, and a newer one of its name was handled."""
     passed: Passed = Passed.NO
     """The most that an answer has said about later events that have passed the user event."""
-    refusals: dict[str, Refusal] = {}
+    refusals: dict[str, RefusalKind] = {}
     """The members whose webhooks have sent the user event in vain."""
     is_calling: bool = False
     """Whether the hook has been called after this poll. It stays true when the call has ended."""
@@ -103,7 +103,7 @@ class Poll(Struct):
     def is_refused(self) -> bool:
         """Whether the others' `refusals` have ended the user event for the cluster."""
         refusals = list(self.refusals.values())
-        return Refusal.FINAL in refusals or refusals.count(Refusal.GIVEN_UP) >= REFUSALS_MAX
+        return RefusalKind.FINAL in refusals or refusals.count(RefusalKind.GIVEN_UP) >= REFUSALS_MAX
 
     def wait_for(self, member: str, *, is_silent: bool = False) -> None:
         """Make no call after this poll, because of this member."""
@@ -251,7 +251,7 @@ class Ledger:
             elif now - answer.member_for < self._started_at - MEETING_TIME:
                 item.is_probably_old = False  # it has met all before this node's start
             if entry.receipt:
-                item.is_skip = entry.refusal is Refusal.BY_OPERATOR
+                item.is_skip = entry.refusal is RefusalKind.BY_OPERATOR
                 self._settle(item, entry.receipt, entry.caller)
                 # The receipt is that of a newer event, which has replaced this one.
                 if entry.is_superseded:
@@ -356,7 +356,7 @@ class Ledger:
                 entry.receipt = _call_number(receipt)
                 entry.caller = receipt.caller
                 if receipt.is_skip:
-                    entry.refusal = Refusal.BY_OPERATOR
+                    entry.refusal = RefusalKind.BY_OPERATOR
                 if question.purpose is Purpose.CHECK:
                     entry.is_superseded = self.replacements.is_borrowed(receipt)
             elif theirs := turns.find(asked, own.for_others):

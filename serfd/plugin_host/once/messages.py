@@ -47,7 +47,7 @@ class Purpose(IntEnum):
     """Its hook has just handled the items."""
 
 
-class Refusal(IntEnum):
+class RefusalKind(IntEnum):
     """How a webhook's receiver has treated one member's post, or an operator a notice."""
 
     NONE = 0
@@ -128,7 +128,7 @@ class ItemAnswer(Struct, array_like=True):
     claimed one."""
     is_superseded: bool = False
     """For a user event, whether a newer one of its name has been handled instead."""
-    refusal: Refusal = Refusal.NONE
+    refusal: RefusalKind = RefusalKind.NONE
     """How the user event has fared with the answering member's webhook, or `BY_OPERATOR`."""
 
 

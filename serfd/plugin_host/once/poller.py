@@ -102,7 +102,7 @@ class Poller:
             await self._ask_until_decided(poll, sorted(arrivals))
 
     async def check(self, event: MemberEvent | UserEvent, *, failures: int = 0) -> Poll:
-        """Ask what has become of an event, without claiming it. `failures` rank its `Repeats`."""
+        """Ask what has become of an event, without claiming it. `failures` rank its repeats."""
         poll = self._begin_check(event)
         poll.failures = failures
         await self._ask_living(poll)

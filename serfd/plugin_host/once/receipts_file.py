@@ -23,7 +23,7 @@ FOLDER = "once.d"
 """The folder in `state_dir` that has one such file per plugin. No plugin can have this name."""
 
 
-class Row(Struct, frozen=True, gc=False):
+class StoredReceipt(Struct, frozen=True, gc=False):
     """One receipt, with the fields of its `Item`."""
 
     digest: bytes  # the hash that identifies the event
@@ -33,10 +33,10 @@ class Row(Struct, frozen=True, gc=False):
     caller: bytes  # the name of the member that has made that call
 
 
-class Stored(Struct, frozen=True):
+class StoredReceipts(Struct, frozen=True):
     """The content of the file."""
 
-    receipts: list[Row] = []
+    receipts: list[StoredReceipt] = []
     is_complete: bool = True
     """Whether the daemon stopped cleanly. False while it runs, so that a crash leaves it false.
 
@@ -59,7 +59,7 @@ class ReceiptsFile:
         path = None if state_dir is None else state_dir / FOLDER / f"{plugin}.json"
         self._file = agent.state_file(path, self._stored)
         self._timer = Timer(agent.reactor, self._file.save_soon)
-        stored = self._file.read(Stored) or Stored()
+        stored = self._file.read(StoredReceipts) or StoredReceipts()
         self.has_ended_abruptly = not stored.is_complete
         """Whether the last daemon with this plugin was killed, or lost its power."""
         self._is_complete = False
@@ -89,7 +89,7 @@ class ReceiptsFile:
         return self._file.save_in_time() if self._stores_receipts else succeed("")
 
     def stop(self, *, is_complete: bool) -> Deferred[str]:
-        """Write the file a last time, with this `Stored.is_complete`; fires when that is done."""
+        """Write the file a last time, with this `StoredReceipts.is_complete`; fires when done."""
         self._is_complete = is_complete
         self._timer.cancel()
         self._file.save_soon()
@@ -100,10 +100,10 @@ class ReceiptsFile:
         self._file.problem.set(None)
         return failure
 
-    def _stored(self) -> Stored:
+    def _stored(self) -> StoredReceipts:
         receipts = self._ledger.replacements.receipts() if self._stores_receipts else ()
         rows = [
-            Row(receipt.digest, receipt.ltime, receipt.name, receipt.call, receipt.caller)
+            StoredReceipt(receipt.digest, receipt.ltime, receipt.name, receipt.call, receipt.caller)
             for receipt in receipts
         ]
-        return Stored(rows, self._is_complete)
+        return StoredReceipts(rows, self._is_complete)

@@ -1,4 +1,4 @@
-"""`Repeats`: when a failed notice is repeated, and by which member. It has no I/O.
+"""`NoticeRepeats`: when a failed notice is repeated, and by which member. It has no I/O.
 
 The pager's API answers 503, and the page for n4 fails on n1, n2 and n3. If all three went on
 trying, a large cluster would flood the API. So after each pause a member asks the others, and
@@ -15,7 +15,7 @@ TURN_LENGTH = 7
 """The failed calls after which the next member repeats: the first call and five minutes of them."""
 
 
-class Repeats:
+class NoticeRepeats:
     """Times are in seconds on the reactor's clock."""
 
     def __init__(self, own_name: str) -> None:

@@ -18,7 +18,7 @@ A state for which the hook always fails must hold up no other:
 
 - After a failed update or end, the next call takes the member's next recorded state or address.
 - Updates wait for a member's join only until that has failed three times.
-- `Repeats` splits a failed call, and `FallbackJoins` gets round an update that keeps failing.
+- `FailedCalls` splits a failed call, and `FallbackJoins` gets round an update that keeps failing.
   Scripts get no fallback.
 
 A function in `agent.in_thread` may finish after its hook has failed, and so apply an old state.

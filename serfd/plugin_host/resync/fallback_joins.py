@@ -20,7 +20,7 @@ from math import inf
 from serfd.events import Member, MemberEvent, MemberEventKind
 from serfd.plugin_host.hook_calls import REFUSAL
 from serfd.plugin_host.resync.call import Call
-from serfd.plugin_host.resync.repeats import Repeats
+from serfd.plugin_host.resync.repeats import FailedCalls
 
 
 class FallbackJoins:
@@ -32,7 +32,7 @@ class FallbackJoins:
         due; None before that."""
         self._refused: set[str] = set()
         """Those of them whose real update and all its repeats have ended in a `REFUSAL`."""
-        self._repeats = Repeats()
+        self._repeats = FailedCalls()
         self.latest: MemberEvent | None = None
         """What `next_event` has returned last."""
 

@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.base.address import unmap_ipv4
 from serfd.events import Member, MemberEvent, MemberEventKind, Status
-from serfd.plugin_host.resync.record_file import Entry, Gone, RecordFile, Row
+from serfd.plugin_host.resync.record_file import Gone, MemberEntry, RecordFile, StateRow
 from serfd.protocol.serf.members import tags_of
 from serfd.protocol.wire.gomsgpack import as_bytes
 from serfd.protocol.wire.serf_messages import encode_tags
@@ -45,7 +45,7 @@ class HeldState(Struct, eq=False, gc=False):
     """One way in which a plugin may hold a member at a place."""
 
     member: Member
-    row: Row
+    row: StateRow
     has_services: bool = False
     """Whether `services` and `unattended` count. The file does not have them, and a plugin without
     `member_update` does not follow them."""
@@ -97,7 +97,7 @@ class ResyncRecord:
         self._follows_reaps = False
         self.unreaped: dict[str, Member] = {}
         """By name, the members whose end the plugin has had, but not yet their reap."""
-        self._interrupted: dict[bytes, Entry] = {}
+        self._interrupted: dict[bytes, MemberEntry] = {}
         """By name, the calls that an earlier daemon has begun, until they are listed."""
         for entry in self._file.entries.values():
             self._restore(entry)
@@ -277,7 +277,7 @@ class ResyncRecord:
         self._timer.cancel()
         return Deferred.fromCoroutine(self._file.stop())
 
-    def _restore(self, entry: Entry) -> None:
+    def _restore(self, entry: MemberEntry) -> None:
         for row in entry.states:
             member = _member_in(row)
             if self.find(member) is None:
@@ -301,10 +301,10 @@ class ResyncRecord:
         self._file.changed(name)
         self._timer.set_within(WRITE_DELAY)
 
-    def _entry_of(self, name: str) -> Entry:
+    def _entry_of(self, name: str) -> MemberEntry:
         places = (place for place in self.places(name) if place not in self._spent)
-        earlier = self._interrupted.get(as_bytes(name), Entry(b""))
-        return Entry(
+        earlier = self._interrupted.get(as_bytes(name), MemberEntry(b""))
+        return MemberEntry(
             as_bytes(name),
             states=[state.row for place in places for state in self.states(place)],
             ending=_gone(self._ending.get(name)) or earlier.ending,
@@ -313,12 +313,12 @@ class ResyncRecord:
         )
 
 
-def _row_of(member: Member) -> Row:
+def _row_of(member: Member) -> StateRow:
     meta = encode_tags(member.tags, protocol=_PROTOCOL)
-    return Row(as_bytes(member.name), member.addr, member.port, meta)
+    return StateRow(as_bytes(member.name), member.addr, member.port, meta)
 
 
-def _member_in(row: Row) -> Member:
+def _member_in(row: StateRow) -> Member:
     name = _text(row.name)
     # The file has neither the status nor the six protocol versions, so those are placeholders.
     return Member(name, row.addr, row.port, tags_of(row.meta), Status.FAILED, bytes(6))

@@ -34,7 +34,7 @@ LINES_MIN = 64
 _log = logging.getLogger("serfd.agent")
 
 
-class Row(Struct, frozen=True, gc=False):
+class StateRow(Struct, frozen=True, gc=False):
     """A member at one address, with the tags that it had there.
 
     The name and the tags are bytes, as on the wire, because they need not be valid UTF-8.
@@ -49,15 +49,15 @@ class Row(Struct, frozen=True, gc=False):
 class Gone(Struct, frozen=True, gc=False):
     """A member that has left or failed, as the plugin was told of that."""
 
-    row: Row
+    row: StateRow
     has_left: bool
 
 
-class Entry(Struct, frozen=True, omit_defaults=True):
+class MemberEntry(Struct, frozen=True, omit_defaults=True):
     """All that is stored about one member; a line of `NAME.changes`."""
 
     name: bytes
-    states: list[Row] = []
+    states: list[StateRow] = []
     """The oldest comes first."""
     ending: Gone | None = None
     """The call for this end has begun, and no later daemon repeats it."""
@@ -72,10 +72,10 @@ class Entry(Struct, frozen=True, omit_defaults=True):
         return bool(self.ending or self.unreaped or self.reaping)
 
 
-class Stored(Struct, frozen=True):
+class StoredRecord(Struct, frozen=True):
     """The content of `NAME.json`: a row for each state, a member's oldest first."""
 
-    members: list[Row] = []
+    members: list[StateRow] = []
 
 
 class _Head(Struct):
@@ -90,7 +90,11 @@ class RecordFile:
     """One write takes all changes so far. Without `state_dir`, nothing is stored."""
 
     def __init__(
-        self, agent: Agent, plugin: str, state_dir: Path | None, entry_of: Callable[[str], Entry]
+        self,
+        agent: Agent,
+        plugin: str,
+        state_dir: Path | None,
+        entry_of: Callable[[str], MemberEntry],
     ) -> None:
         """Read what an earlier daemon has stored. `entry_of` returns what to store of a member."""
         self._agent = agent
@@ -102,16 +106,16 @@ class RecordFile:
         self._damaged = ProblemSlot(agent.report_problem)
         self._writer = Writer(self._write, self._report, agent.reactor, retry=RETRY)
         self._unwritten_names: dict[str, None] = {}
-        self.entries: dict[bytes, Entry] = {}
+        self.entries: dict[bytes, MemberEntry] = {}
         """By name, what the files have, or get with the write that is under way."""
-        self._lines: dict[bytes, Entry] = {}
+        self._lines: dict[bytes, MemberEntry] = {}
         """By name, the last line in `NAME.changes`."""
         self._line_count: int | None = None
         """None if that file must be written anew: it may be missing, or end within a line."""
-        stored = self._whole.read(Stored) or Stored()
+        stored = self._whole.read(StoredRecord) or StoredRecord()
         self._checksum = _checksum(stored)
         for row in stored.members:
-            self.entries.setdefault(row.name, Entry(row.name)).states.append(row)
+            self.entries.setdefault(row.name, MemberEntry(row.name)).states.append(row)
         if self._path is not None:
             self._read_changes(self._path)
 
@@ -154,7 +158,7 @@ class RecordFile:
         fault = None
         for line in lines:
             try:
-                entry = msgspec.json.decode(line, type=Entry)
+                entry = msgspec.json.decode(line, type=MemberEntry)
             except (ValueError, RecursionError) as error:
                 fault = error
                 continue
@@ -178,7 +182,7 @@ class RecordFile:
 
     # Writing.
 
-    def _apply(self, entry: Entry) -> None:
+    def _apply(self, entry: MemberEntry) -> None:
         self._lines[entry.name] = entry
         if entry.states or entry.has_call_state:
             self.entries[entry.name] = entry
@@ -203,7 +207,7 @@ class RecordFile:
         self._line_count = None
         return await self._write_lines(())
 
-    async def _write_lines(self, changed: Iterable[Entry]) -> str:
+    async def _write_lines(self, changed: Iterable[MemberEntry]) -> str:
         assert self._path is not None
         count, self._line_count = self._line_count, None
         lines: list[Struct] = [*changed]
@@ -216,8 +220,8 @@ class RecordFile:
             self._line_count = (count or 0) + len(lines)
         return failure
 
-    def _all_states(self) -> Stored:
-        return Stored([row for entry in self.entries.values() for row in entry.states])
+    def _all_states(self) -> StoredRecord:
+        return StoredRecord([row for entry in self.entries.values() for row in entry.states])
 
     def _report(self, failure: str) -> None:
         error = failure and f"cannot write {self._path}: {failure}"
@@ -227,7 +231,7 @@ class RecordFile:
         self._unwritable.set(problem)
 
 
-def _checksum(stored: Stored) -> int:
+def _checksum(stored: StoredRecord) -> int:
     return crc32(msgspec.json.encode(stored))
 
 

@@ -1,4 +1,4 @@
-"""`Repeats`: decides when a failed call about members is repeated, and together with which others.
+"""`FailedCalls`: decides when a failed call about members is repeated, and with which others.
 
 A join of n2, n3, n4 and n5 fails, because the hook cannot cope with n5. The next calls are about
 two members, and then about one. If the same call were repeated, n5 would keep the other three off
@@ -33,7 +33,7 @@ class _Failures(NamedTuple):
 _NONE = _Failures()
 
 
-class Repeats:
+class FailedCalls:
     """The failed calls of one hook.
 
     All members share one pause, so an outside service that is down gets one call at a time, however

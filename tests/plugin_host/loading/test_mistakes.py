@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from serfd.plugin_host.loading.drop_ins import Refusal
+from serfd.plugin_host.loading.drop_ins import DropInRefusal
 from serfd.testing.virtual_child import as_built
 
 pytestmark = pytest.mark.usefixtures("both_modes")
@@ -163,7 +163,7 @@ def test_a_library_in_the_plugins_folder_is_not_its_own_code(plugins):
 
 def test_a_syntax_error_names_its_place_once_and_a_drop_in_its_name(plugins):
     path = plugins.write_module("a", "def")
-    assert Refusal("a", plugins.error("a")).fault == f"{path}:5: SyntaxError: invalid syntax"
+    assert DropInRefusal("a", plugins.error("a")).fault == f"{path}:5: SyntaxError: invalid syntax"
 
 
 @pytest.mark.parametrize(

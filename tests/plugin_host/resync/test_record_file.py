@@ -10,12 +10,12 @@ from twisted.internet.task import Clock
 
 from serfd.agent.running_node import RunningNode
 from serfd.plugin_host.resync import record_file
-from serfd.plugin_host.resync.record_file import LINES_MIN, Entry, Gone, RecordFile, Row
+from serfd.plugin_host.resync.record_file import LINES_MIN, Gone, MemberEntry, RecordFile, StateRow
 from tests.threads import threads_on, wait_for
 
 
 def row(name):
-    return Row(name.encode(), bytes(4), 7946, b"")
+    return StateRow(name.encode(), bytes(4), 7946, b"")
 
 
 class Site:
@@ -39,7 +39,7 @@ class Site:
         return [name.decode() for name, entry in self.file.entries.items() if entry.states]
 
     def store(self, name, **fields):
-        self.entries[name] = Entry(name.encode(), **{"states": [row(name)], **fields})
+        self.entries[name] = MemberEntry(name.encode(), **{"states": [row(name)], **fields})
         self.file.changed(name)
         return wait_for(self.clock, self.file.write())
 

@@ -5,7 +5,12 @@ from dataclasses import replace
 import pytest
 from twisted.internet.task import Clock
 
-from plugins.runner.deploys.catch_up_rules import CatchUpAction, Facts, keeps_hold, next_action
+from plugins.runner.deploys.catch_up_rules import (
+    CatchUpAction,
+    CatchUpFacts,
+    keeps_hold,
+    next_action,
+)
 from plugins.runner.deploys.peers import (
     CatchUpState,
     RepairPosition,
@@ -20,7 +25,7 @@ from plugins.runner.messages import Authenticator, Done, Refused
 from serfd.base.user_files import trimmed
 from serfd.ctl.job_secret import opened, sealed
 
-BEHIND = Facts(
+BEHIND = CatchUpFacts(
     differs=True, can_converge=True, is_target=True, is_informed=True, has_waited=False,
     has_tried=False, is_attempting=False, others_serve=True, serves_minimum=True, is_free=True,
     is_braked=False,

@@ -12,10 +12,10 @@ from zoneinfo import ZoneInfo, available_timezones
 import pytest
 from twisted.internet.defer import Deferred
 
-from plugins.runner.history import OUTPUT_MAX, RUNS_MAX, EndedRun, History
+from plugins.runner.history import OUTPUT_MAX, RUNS_MAX, EndedRun, RunHistory
 from plugins.runner.jobs import Job, job_file
 from plugins.runner.messages import AGE_MAX, IDS_MAX, LATEST_KEPT, Refused
-from plugins.runner.scheduled.schedule import Schedule
+from plugins.runner.scheduled.schedule import JobSchedule
 from serfd.ctl.commands.run import request
 from serfd.hooks import ConfigError
 from serfd.system.subprocesses.pid_file import PidFiles
@@ -207,7 +207,7 @@ def test_a_unit_is_started_by_name_and_never_by_a_pattern():
 
 
 def test_old_output_is_deleted(tmp_path):
-    history = History(tmp_path / "runs")
+    history = RunHistory(tmp_path / "runs")
     names = [f"{number:016x}" for number in range(RUNS_MAX + 2)]
     for age, name in enumerate(reversed(names)):
         record = EndedRun(id=name, job="a", exit=0, seconds=1.0, stdout=name, stderr="")
@@ -227,7 +227,7 @@ def test_old_output_is_deleted(tmp_path):
 
 
 def test_output_from_before_the_clock_was_set_back_does_not_displace_new_output(tmp_path):
-    history, ahead = History(tmp_path), datetime.now(UTC).timestamp() + 7200
+    history, ahead = RunHistory(tmp_path), datetime.now(UTC).timestamp() + 7200
     for number in range(RUNS_MAX):
         (file := tmp_path / f"{number:016x}.json").touch()
         os.utime(file, (ahead, ahead))
@@ -452,13 +452,13 @@ async def collect(query, results):
 
 def noted_turns(monkeypatch):
     """Return a list that gets the time and the member of each occurrence that begins."""
-    turns, begin = [], Schedule.begin
+    turns, begin = [], JobSchedule.begin
 
     def note(schedule, name, at):
         turns.append((at, schedule.agent.name))
         begin(schedule, name, at)
 
-    monkeypatch.setattr(Schedule, "begin", note)
+    monkeypatch.setattr(JobSchedule, "begin", note)
     return turns
 
 

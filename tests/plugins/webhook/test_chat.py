@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from plugins.webhook.alert import INSTANCE, MEMBER, PROBLEM, SERVICE, Alert
 from plugins.webhook.formats.sentences import as_code, lines_of, plain
 from plugins.webhook.problems.notification_log import NotificationLog
-from plugins.webhook.reports import Report
+from plugins.webhook.reports import EventReport
 from plugins.webhook.timing import END_DELAY, RECONCILE_INTERVAL
 from serfd.hooks import PASSING_TIME, NodeProblem
 from tests.plugins.webhook.chat_messages import headlines
@@ -309,7 +309,7 @@ def notice(name, cause, remedy="", subject="", **labels):
 
 
 def lines(notices, quote=plain):
-    return lines_of(Report("", 0, "problems", (), alerts=notices), quote)
+    return lines_of(EventReport("", 0, "problems", (), alerts=notices), quote)
 
 
 def test_a_dead_rack_is_one_line_that_names_all_and_a_remedy_is_given_once():

@@ -5,10 +5,10 @@ import json
 import pytest
 
 from plugins.webhook.formats.sentences import NAMED_MAX
-from plugins.webhook.formats.template import Template
+from plugins.webhook.formats.template import BodyTemplate
 from plugins.webhook.problems.alert_rules import AlertRules
 from plugins.webhook.problems.changes import changes_of
-from plugins.webhook.reports import Report
+from plugins.webhook.reports import EventReport
 from plugins.webhook.timing import END_DELAY, LIFETIME, REPEAT_INTERVAL, RETRY_INTERVAL
 from serfd.hooks import PASSING_TIME, ConfigError, MemberProblem, NodeProblem
 from serfd.system.http.client import HttpReply
@@ -232,8 +232,8 @@ def test_a_thousand_members_with_the_same_problem_are_one_notification(cluster):
         posts += [changes.news] if changes.news else []
     ((notice,),) = posts
     assert [len(each.members) for each in told.values()] == [1000]
-    body = Template("n1", '"$summary"', "application/json").body(
-        Report("", 0, "problems", (), alerts=[notice])
+    body = BodyTemplate("n1", '"$summary"', "application/json").body(
+        EventReport("", 0, "problems", (), alerts=[notice])
     )
     assert b"m0004 and 395 more: backup has failed" in body
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from plugins.webhook.events.replacements import Replacements, question_about
+from plugins.webhook.events.replacements import NewestEvents, question_about
 from serfd.hooks import UserEvent, hookimpl
 
 pytestmark = pytest.mark.slow
@@ -81,7 +81,7 @@ def test_an_event_that_another_member_has_posted_is_not_posted_again(cluster, re
     ],
 )
 def test_only_a_newer_coalescing_event_of_the_same_name_replaces_one(later, is_replaced):
-    replacements = Replacements()
+    replacements = NewestEvents()
     replacements.arrived(later)
     answer = replacements.answer(question_about(UserEvent(5, "deploy", b"", coalesce=True)))
     assert (answer is not None) is is_replaced
