@@ -28,5 +28,4 @@ Words:
     place        the right to stop serving for a catch-up. To *claim* one is to tell the others that
                  this member is about to begin, while asking them.
     ticket       a member's rank in the queue for repairs
-    brake        a failed catch-up on another member, which may forbid this one to begin
 """

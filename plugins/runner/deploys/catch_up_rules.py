@@ -29,7 +29,7 @@ class CatchUpFacts:
     """An attempt to catch up is under way."""
     others_serve: bool
     """Other members have `healthy_min` healthy instances, and at least one."""
-    is_braked: bool
+    is_blocked: bool
     """Catching up has failed on another member, so this one must not risk it: its instance works,
     or is critical but still has time to recover."""
     serves_minimum: bool
@@ -66,7 +66,9 @@ class CatchUpAction(Enum):
 def keeps_hold(facts: CatchUpFacts) -> bool:
     """Whether a service that the member has withdrawn at its start stays withdrawn."""
     is_decided = facts.is_informed or facts.has_waited
-    catches_up = facts.differs and facts.can_converge and not (facts.is_braked or facts.is_returned)
+    catches_up = (
+        facts.differs and facts.can_converge and not (facts.is_blocked or facts.is_returned)
+    )
     return not is_decided or (catches_up and facts.others_serve)
 
 
@@ -81,7 +83,7 @@ def next_action(facts: CatchUpFacts) -> CatchUpAction:
             return CatchUpAction.GIVE_UP
         if not facts.can_converge:
             return CatchUpAction.TELL
-        if facts.is_braked:
+        if facts.is_blocked:
             return CatchUpAction.STOP
     if not facts.is_informed:
         return CatchUpAction.WAIT

@@ -224,9 +224,9 @@ class Coordinator:
         return isinstance(event, UserEvent)
 
     @property
-    def has_heirs(self) -> bool:
+    def has_successors(self) -> bool:
         """Whether another member will probably handle the events that wait here."""
-        return bool(self.ledger.peers.heirs(self.view.others()))
+        return bool(self.ledger.peers.successors(self.view.others()))
 
     @property
     def members_to_try(self) -> int:
@@ -291,7 +291,7 @@ class Coordinator:
     def _goes_last(self) -> bool:
         """Whether this member's hook has failed lately, or a stop would cut its call off."""
         # After a quick call, another should fit before the stop.
-        if self._instance.is_stopping and not self.hook_health.is_quick and self.has_heirs:
+        if self._instance.is_stopping and not self.hook_health.is_quick and self.has_successors:
             return True
         return self.hook_health.yields and self._has_peers
 

@@ -84,12 +84,12 @@ class Departure:
         return event is not None and self._is_for_any(event, self._rivals())
 
     def _has_own_events(self) -> bool:
-        """Whether a user event waits that the leave would bar, and that has no heir."""
+        """Whether a user event waits that the leave would bar, and that has no successor."""
         if not self._rivals():
             return False
-        heirs = self._peers.heirs(self._view.others())
+        successors = self._peers.successors(self._view.others())
         events = (event for event in self.queued() if isinstance(event, UserEvent))
-        return not all(self._is_for_any(event, heirs) for event in events)
+        return not all(self._is_for_any(event, successors) for event in events)
 
     def _is_for_any(self, event: MemberEvent | UserEvent, names: set[str]) -> bool:
         if isinstance(event, UserEvent) and event.envelope:

@@ -3,7 +3,7 @@
 Before n1 handles an event, it asks n2 whether that has handled it. If n2 is silent, packets may be
 lost, so n1 repeats the question. If n2 stays silent, its hook may be blocking it with this very
 event, so n1 waits, and passes it over only after `SILENCES_MAX` questions. When n1 stops, it leaves
-its waiting events to its heirs.
+its waiting events to its successors.
 """
 
 from collections import Counter
@@ -86,7 +86,7 @@ class Peers:
         """Return the members whose answers or questions have shown that they have the plugin."""
         return {*self.known, *self._last_question_at} & set(living)
 
-    def heirs(self, living: Set[str]) -> set[str]:
+    def successors(self, living: Set[str]) -> set[str]:
         """Return the members that will probably handle the events that wait on this node."""
         return set() if self._may_be_cut_off else (self.known - self._declining) & living
 

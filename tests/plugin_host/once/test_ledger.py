@@ -209,12 +209,12 @@ def test_a_check_waits_for_a_member_that_may_be_coalescing_the_event(n1, n2, hel
     assert check.must_wait == waits
 
 
-def test_a_member_that_lacks_the_event_or_stops_is_no_heir(n1, n2):
-    heirs = []
+def test_a_member_that_lacks_the_event_or_stops_is_no_successor(n1, n2):
+    successors = []
     for waiting, is_stopping in ([deploy(5)], False), ([deploy(6)], False), ([deploy(5)], True):
         ask(n1, claim_deploy(n1, 5), n2, 0, *waiting, is_stopping=is_stopping)
-        heirs.append(n1.peers.heirs({"n2"}))
-    assert heirs == [{"n2"}, set(), set()]
+        successors.append(n1.peers.successors({"n2"}))
+    assert successors == [{"n2"}, set(), set()]
 
 
 def test_the_maps_have_no_key_of_which_the_first_release_with_once_would_warn(n1, n2):

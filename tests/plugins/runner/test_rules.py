@@ -28,7 +28,7 @@ from serfd.ctl.job_secret import opened, sealed
 BEHIND = CatchUpFacts(
     differs=True, can_converge=True, is_target=True, is_informed=True, has_waited=False,
     has_tried=False, is_attempting=False, others_serve=True, serves_minimum=True, is_free=True,
-    is_braked=False,
+    is_blocked=False,
 )  # fmt: skip
 
 
@@ -52,8 +52,8 @@ BEHIND = CatchUpFacts(
         ({"has_tried": True, "retries": True, "is_returned": True}, CatchUpAction.GIVE_UP, False),
         ({"is_informed": False}, CatchUpAction.WAIT, True),
         ({"is_informed": False, "has_waited": True}, CatchUpAction.WAIT, True),
-        ({"is_braked": True}, CatchUpAction.STOP, False),
-        ({"is_braked": True, "has_tried": True}, CatchUpAction.GIVE_UP, False),
+        ({"is_blocked": True}, CatchUpAction.STOP, False),
+        ({"is_blocked": True, "has_tried": True}, CatchUpAction.GIVE_UP, False),
         ({"is_free": False}, CatchUpAction.WAIT, True),
         ({"others_serve": False}, CatchUpAction.SERVE, False),
         ({"others_serve": False, "serves_minimum": False}, CatchUpAction.BEGIN, False),
