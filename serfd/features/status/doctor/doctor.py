@@ -104,7 +104,11 @@ class Doctor(Struct, eq=False):
     def start(self) -> None:
         """Plan tests of this node's network: once it has met other members, then periodically."""
         self._agent.metrics.sources["agent.problems"] = lambda: len(self._agent.problems())
-        self._tick_later()
+        _ = self._routine.start(self._examine_when_due(), "Planning this node's examinations")
+
+    def stop(self) -> None:
+        """End the tests in the background. One that a client has asked for goes on."""
+        self._routine.close()
 
     def examine(self, member: str, progress: Callable[[str], None]) -> Deferred[Diagnosis]:
         """Test the connections to the seeds and to some members, including `member` if given.
@@ -164,16 +168,12 @@ class Doctor(Struct, eq=False):
         advice = [structs.replace(problem, nodes=(agent.name,)) for problem in self.advise()]
         return Diagnosis(list(dict.fromkeys(found)), tested, gaps, advice)
 
-    def _tick_later(self, _: object = None) -> None:
-        is_calm = self._examined_at > -math.inf and not self._agent.problem_list.examined
-        self._agent.reactor.callLater(CALM_TICK if is_calm else TICK, self._tick)
-
-    def _tick(self) -> None:
-        if self._begin_if_due():
-            routine = self._routine.start(self._examine_itself(), "Examining this node")
-            _ = routine.addCallback(self._tick_later)
-        else:
-            self._tick_later()
+    async def _examine_when_due(self) -> None:
+        while not self._routine.is_closed:
+            is_calm = self._examined_at > -math.inf and not self._agent.problem_list.examined
+            await deferLater(self._agent.reactor, CALM_TICK if is_calm else TICK)
+            if self._begin_if_due():
+                await self._routine.start(self._examine_itself(), "Examining this node")
 
     def _begin_if_due(self) -> bool:
         """Return whether an examination in the background is due; if so, note that it begins."""

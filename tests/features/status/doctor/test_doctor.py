@@ -138,6 +138,16 @@ def test_a_node_finds_a_silent_fault_by_itself_and_notices_its_end(network):
     assert network.agents[3].problems() == []
 
 
+def test_a_doctor_that_has_stopped_examines_nothing(network):
+    network.grow(3)
+    network.doctors[3].start()
+    network.run(10)
+    network.doctors[3].stop()
+    network.closed.add("10.0.0.3")
+    network.run(ROUTINE_INTERVAL + 10)
+    assert network.agents[3].problem_list.examined == []
+
+
 def test_a_deaf_node_blames_itself_and_the_others_agree(network, caplog):
     network.grow(3)
     network.loses = lambda source, to, size: to == 3
