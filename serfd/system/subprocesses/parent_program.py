@@ -13,7 +13,7 @@ import _thread
 import errno
 import fcntl
 import marshal
-import os
+import posix as os  # the module `os` and its imports would add 0.5 MiB
 import sys
 import time
 

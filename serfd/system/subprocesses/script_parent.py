@@ -22,7 +22,24 @@ from serfd.system.subprocesses.group_leader import GroupLeader
 from serfd.system.subprocesses.input_pipe import filled_pipe
 from serfd.system.subprocesses.own_files import keep_from_forks
 
-_SOURCE = Path(parent_program.__file__).read_bytes()
+_STARTER = b"""
+import marshal, sys
+with open(3, "rb", buffering=0) as file:
+    version, code, source = marshal.loads(file.read())
+exec(marshal.loads(code) if version == sys.version else source)
+"""
+"""The interpreter's input. Compiling would cost it 0.6 MiB, so it does that only if Python has been
+upgraded under the daemon."""
+
+
+def _read_program() -> bytes:
+    """Return what `_STARTER` reads."""
+    spec: Any = parent_program.__spec__
+    code = marshal.dumps(spec.loader.get_code(spec.name))
+    return marshal.dumps((sys.version, code, Path(parent_program.__file__).read_bytes()))
+
+
+_PROGRAM = _read_program()
 """Read now, because an upgrade may replace the file before the first script runs."""
 
 log = logging.getLogger("serfd.subprocesses.process")
@@ -205,7 +222,8 @@ def _start_program(reactor: Any, connection: int) -> None:
         env["LD_LIBRARY_PATH"] = os.environ["LD_LIBRARY_PATH"]
     with ExitStack() as files:
         nothing = files.enter_context(open(os.devnull, "wb", buffering=0))
-        streams = {0: _file_with(_SOURCE, files), 1: connection, 2: nothing.fileno()}
+        starter = _file_with(_STARTER, files)
+        streams = {0: starter, 1: connection, 2: nothing.fileno(), 3: _file_with(_PROGRAM, files)}
         _Interpreter(  # type: ignore[no-untyped-call]
             reactor,
             sys.executable,

@@ -1,6 +1,7 @@
 """What a script notices of the parent that stores its exit status, and what a later daemon does."""
 
 import errno
+import marshal
 import os
 import signal
 import subprocess
@@ -13,7 +14,7 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.process import reapAllProcesses
 
 from serfd.plugin_host.delivery.programs import exits_in
-from serfd.system.subprocesses import stored_script
+from serfd.system.subprocesses import script_parent, stored_script
 from serfd.system.subprocesses.pid_file import PidFiles
 from serfd.system.subprocesses.proc_stat import PARENT, STATE, stat_fields
 from serfd.system.subprocesses.process import run_process
@@ -136,6 +137,21 @@ def test_the_parent_looks_neither_like_serfd_nor_like_python_and_has_no_secret(h
     assert (folder / "comm").read_text() == "script-parent\n"
     assert (folder / "cmdline").read_text() == "script-parent\0-SP\0"
     assert "swordfish" not in (folder / "environ").read_text()
+
+
+def test_the_parent_imports_no_module_from_a_file_of_python_code():
+    code = "import sys; known = {*sys.modules}; exec(input(), {}); print(*{*sys.modules} - known)"
+    source = f"exec({Path(script_parent.parent_program.__file__).read_text()!r})"
+    loaded = subprocess.check_output([sys.executable, "-SPc", code], input=source, text=True)
+    assert set(loaded.split()) <= {"_socket", "errno", "fcntl"}
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_the_parent_is_compiled_only_after_an_upgrade_of_python(host, monkeypatch, is_upgraded):
+    version, code, source = marshal.loads(script_parent._PROGRAM)
+    program = ("an earlier version", b"?", source) if is_upgraded else (version, code, b"?")
+    monkeypatch.setattr(script_parent, "_PROGRAM", marshal.dumps(program))
+    assert host.run("echo started") == (0, "started\n")
 
 
 def test_a_script_gets_its_words_and_no_variable_or_file_of_the_parent(host):
