@@ -8,9 +8,7 @@ from collections.abc import Sequence
 lazy from cryptography.exceptions import InvalidTag
 lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-# A node with a key loads this package anyway; hashlib would load a second OpenSSL, 3 MB.
-lazy from cryptography.hazmat.primitives.hashes import SHA256, Hash
-
+from serfd.base.digests import sha256
 from serfd.base.errors import CommandError, WireError
 from serfd.config.value_checks import KEY_SIZES
 
@@ -131,9 +129,8 @@ class Keyring:
 
 def key_digest(key: bytes) -> str:
     """Return a key's SHA-256 in hexadecimal, which identifies the key without revealing it."""
-    digest = Hash(SHA256())
-    digest.update(key)
-    return digest.finalize().hex()
+    digest: str = sha256(key).hexdigest()
+    return digest
 
 
 def _unpadded(plaintext: bytes) -> bytes:

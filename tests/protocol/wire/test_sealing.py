@@ -147,10 +147,12 @@ def test_cryptography_is_imported_with_the_first_key() -> None:
     program = (
         "import sys\n"
         "from serfd.protocol.wire import packet, stream\n"
-        "from serfd.protocol.wire.sealing import Keyring\n"
+        "from serfd.protocol.wire.sealing import Keyring, key_digest\n"
         "keyring = Keyring()\n"
         "assert 'cryptography' not in sys.modules\n"
         "keyring.add(bytes(16))\n"
         "assert 'cryptography' in sys.modules\n"
+        "key_digest(bytes(16))\n"
+        "assert 'cryptography.hazmat.primitives.hashes' not in sys.modules\n"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
