@@ -19,7 +19,6 @@ from pluggy import HookimplMarker
 from serfd.base.errors import ConfigError, InvalidTable, UnavailableError
 from serfd.base.text import error_message, nearest
 from serfd.base.user_files import is_litter, why_unreadable
-from serfd.config.load import OWN_TABLES
 from serfd.config.redaction import redacted
 from serfd.plugin_host.api.specs import HOOKS, PROJECT
 from serfd.plugin_host.interpreter.plugin_modules import Source, loaded_module, offer_to_workers
@@ -40,6 +39,7 @@ from serfd.plugin_host.loading.plugin_folders import (
     stamps_of,
 )
 from serfd.plugin_host.loading.traits import ORDINARY, Traits
+lazy from serfd.config.load import OWN_TABLES
 
 _SERVED_BY = {
     "docker": "containers", "podman": "containers", "haproxy": "template", "nginx": "template",

@@ -1,9 +1,10 @@
-"""Puts off what Twisted and asyncio import for TLS until it is used.
+"""Puts off what Twisted and asyncio import, but serfd seldom needs, until it is used.
 
 `ssl` would add about 4.5 MiB to a bare daemon's memory, `http.cookiejar`, which imports it, 2.5
-more, and pyOpenSSL 14 more. A stand-in imports its module at the first use, so TLS works in every
-plugin, and a library that needs more of a module than expected gets it. Only private names of
-Twisted and asyncio keep a stand-in; whoever imports a module gets the real one.
+more, pyOpenSSL 14 more, and `html`, `locale` and `pickle` 0.7 together. A stand-in imports its
+module at the first use, so TLS works in every plugin, and a library that needs more of a module
+than expected gets it. Only private names of Twisted, asyncio and `subprocess` keep a stand-in;
+whoever imports a module gets the real one.
 """
 
 import gc
@@ -22,7 +23,7 @@ _SSL_AGAIN = ("SSLWantReadError", "SSLSyscallError")
 @contextmanager
 def lean_imports() -> Iterator[None]:
     """Import Twisted's reactor with stand-ins; the block imports the rest of the program."""
-    stand_ins = [_StandIn("http.cookiejar")]
+    stand_ins = [_StandIn("http.cookiejar"), _StandIn("locale"), _StandIn("pickle"), _Html("html")]
     if find_spec("_ssl"):
         stand_ins.append(_Ssl("ssl"))
     if find_spec("OpenSSL"):
@@ -74,6 +75,13 @@ class _TwistedTls(_StandIn):
 
     def TLSMemoryBIOFactory(self, *args: Any, **kwargs: Any) -> Any:
         return self.real().TLSMemoryBIOFactory(*args, **kwargs)
+
+
+class _Html(_StandIn):
+    """Lets Twisted import `escape` without the table of HTML's entities."""
+
+    def escape(self, *args: Any, **kwargs: Any) -> Any:
+        return self.real().escape(*args, **kwargs)
 
 
 class _Ssl(_StandIn):

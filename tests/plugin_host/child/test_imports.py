@@ -14,7 +14,8 @@ from serfd import hooks
 def test_the_process_loads_no_agent_registry_or_gossip():
     program = "import sys, serfd.plugin_host.child.main, serfd.hooks; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert not {"serfd.agent.running_node", "serfd.features.services.registry"} & set(loaded)
+    unused = {"serfd.agent.running_node", "serfd.config.load", "serfd.features.services.registry"}
+    assert not unused & set(loaded)
     assert [
         it
         for it in loaded

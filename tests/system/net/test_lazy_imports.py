@@ -11,19 +11,23 @@ from serfd.system.net.lazy_imports import lean_imports
 
 with lean_imports():
     import serfd.daemon.service
-assert not {"ssl", "OpenSSL", "http.cookiejar"} & sys.modules.keys()
+assert not {"ssl", "OpenSSL", "http.cookiejar", "html", "locale", "pickle"} & sys.modules.keys()
 
-import http.cookiejar, ssl
+import html, http.cookiejar, locale, pickle, ssl, subprocess
 from asyncio.sslproto import SSLAgainErrors
 from twisted.internet import interfaces, posixbase, ssl as twisted_ssl
 from twisted.protocols import tls
-from twisted.python.compat import cookielib
+from twisted.python.compat import cookielib, escape
+from twisted.python.reflect import fullFuncName
 
 assert SSLAgainErrors == (ssl.SSLWantReadError, ssl.SSLSyscallError)
-for module in ssl, twisted_ssl, tls, http.cookiejar:
+for module in ssl, twisted_ssl, tls, http.cookiejar, html, locale, pickle:
     assert not type(module).__module__.startswith("serfd")
 assert cookielib.CookieJar is http.cookiejar.CookieJar
 assert cookielib.__file__ == http.cookiejar.__file__
+assert escape("<'>", quote=False) == "&lt;'&gt;"
+assert fullFuncName(html.escape) == "html.escape"
+assert subprocess.check_output(["echo", "text"], text=True) == "text\\n"
 assert interfaces.IReactorSSL.implementedBy(posixbase.PosixReactorBase)
 """
 
