@@ -51,7 +51,8 @@ class MissedReaps:
         forgotten = tuple(
             member
             for name, member in self._record.unreaped.items()
-            if self._agent.member(name) is None and not outages.remembers(name)
+            # `member` builds its result, and this runs after each reap for all who are gone.
+            if not outages.remembers(name) and self._agent.member(name) is None
         )
         if forgotten and (outages.doubt or outages.holds_events_back):
             return None
