@@ -13,8 +13,6 @@ import argparse
 import gc
 import logging
 import os
-import resource
-import time
 from collections.abc import Callable, Iterable, Sequence
 from multiprocessing import get_context
 from multiprocessing.pool import Pool as Workers
@@ -42,7 +40,7 @@ LIFEGUARD = {
     "Lifeguard": {},
 }
 """The parts of Lifeguard that serfd's settings can turn off."""
-BLOCKED = (1, 4, 8, 16, 32)
+BLOCKED = (1, 8, 32)
 """How many of the 128 nodes are blocked at the same time."""
 BLOCKS = (8.0, 16.0, 32.0)
 """For how many seconds they are blocked, one after the other."""
@@ -135,8 +133,6 @@ class Spread(NamedTuple):
     """Packets per node, beyond those of an idle cluster."""
     size: float
     """Bytes per node, likewise."""
-    cpu: float
-    """Seconds of CPU for the simulation."""
 
     def until(self, percent: int) -> float:
         """Return the milliseconds until this share of the nodes knew it."""
@@ -151,10 +147,6 @@ class Convergence(NamedTuple):
     death: Spread
     idle: float
     """Packets that an idle node sends in a second."""
-    cpu: float
-    """Milliseconds of CPU for an idle node and second of virtual time."""
-    memory: float
-    """Megabytes of the process."""
 
 
 def convergence(nodes: int, seed: int) -> Convergence:
@@ -162,14 +154,12 @@ def convergence(nodes: int, seed: int) -> Convergence:
     # Without regular state exchanges: all must learn it from gossip.
     cluster = LargeCluster(nodes, seed, config(push_pull_interval=0), changing={"n2"})
     cluster.pass_time(2)
-    packets, size, cpu = cluster.packets, cluster.packet_bytes, time.process_time()
+    packets, size = cluster.packets, cluster.packet_bytes
     cluster.pass_time(2)
     idle = (cluster.packets - packets) / 2, (cluster.packet_bytes - size) / 2
-    cpu = (time.process_time() - cpu) / 2
 
     def spread(act: Callable[[], object], is_it: Callable[[Event], bool]) -> Spread:
         begin, packets, size = cluster.now, cluster.packets, cluster.packet_bytes
-        cpu = time.process_time()
         act()
         times: list[float] = []
         while len(times) < nodes or any(len(one.machine.outbox) for one in cluster.running):
@@ -186,7 +176,6 @@ def convergence(nodes: int, seed: int) -> Convergence:
             sorted(times),
             (cluster.packets - packets - seconds * idle[0]) / nodes,
             (cluster.packet_bytes - size - seconds * idle[1]) / nodes,
-            time.process_time() - cpu,
         )
 
     def about(name: str, kind: MemberEventKind) -> Callable[[Event], bool]:
@@ -200,8 +189,7 @@ def convergence(nodes: int, seed: int) -> Convergence:
     newcomer = cluster.start(f"n{nodes}").key
     join = spread(lambda: cluster.join(newcomer, "n1"), about(newcomer, MemberEventKind.JOIN))
     death = spread(lambda: cluster.kill("n2"), about("n2", MemberEventKind.FAILED))
-    memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
-    return Convergence(event, join, death, idle[0] / nodes, 1000 * cpu / nodes, memory)
+    return Convergence(event, join, death, idle[0] / nodes)
 
 
 # The page.
@@ -215,7 +203,7 @@ def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
 
 def lifeguard_part(pool: Workers, *, quick: bool) -> str:
     """Run the Lifeguard experiment; return its tables."""
-    counts, seeds = (BLOCKED[1:3], [1]) if quick else (BLOCKED, [1])
+    counts, seeds = (BLOCKED[:2], [1]) if quick else (BLOCKED, [1])
     runs = [(name, count, seed) for name in LIFEGUARD for count in counts for seed in seeds]
     found = dict(zip(runs, pool.starmap(lifeguard, runs, chunksize=1), strict=True))
     totals = {
@@ -252,7 +240,7 @@ def lifeguard_part(pool: Workers, *, quick: bool) -> str:
 
 def rapid_part(pool: Workers, *, quick: bool) -> str:
     """Run the experiment of the Rapid paper; return its table."""
-    runs = [(share, nodes, 1) for nodes in ((100,) if quick else (100, 300, 1000))
+    runs = [(share, nodes, 1) for nodes in ((100,) if quick else (100, 300))
             for share in (0.01, 0.05)]  # fmt: skip
     found = pool.starmap(rapid, runs, chunksize=1)
     return table(
@@ -277,18 +265,14 @@ def convergence_part(pool: Workers, *, quick: bool) -> str:
                  MODEL.get(size, "") if what == "event" else "",
                  f"{spread.packets:.0f}", f"{spread.size / 1000:.1f} kB"]
             )  # fmt: skip
-        costs.append(
-            [f"{size:,}", f"{one.idle:.2f}", f"{one.cpu:.2f} ms", f"{one.death.cpu:.1f} s",
-             f"{one.memory:,.0f} MB"]
-        )  # fmt: skip
+        costs.append([f"{size:,}", f"{one.idle:.2f}"])
         curves.append(Curve(f"{size:,} nodes", [(one.event.until(p), p) for p in range(100)]))
     if not quick:
         PAGE.with_name("convergence.svg").write_text(
             plot(curves, x="milliseconds", y="% of the nodes that have an event")
         )
     heads = ["what", "half know it", "99 %", "all", "99 % in Serf's model", "packets", "bytes"]
-    idle = ["nodes", "packets per idle node and second", "CPU per idle node and second",
-            "CPU to simulate the death", "memory of the simulation"]  # fmt: skip
+    idle = ["nodes", "packets per idle node and second"]
     return table(heads, rows) + "![how an event spreads](convergence.svg)\n\n" + table(idle, costs)
 
 
