@@ -1,4 +1,4 @@
-"""Reads certificates, and imports TLS only if there are any: that takes 16 MB of memory."""
+"""Reads certificates, and imports TLS only if there are any: that takes a lot of memory."""
 
 import logging
 from contextlib import suppress

@@ -1,7 +1,7 @@
 """TLS for ports that clients connect to, with certificate, key and authority from files.
 
 Imported only when a certificate is configured: it needs pyOpenSSL, which is an optional dependency
-and takes 16 MB of memory.
+and takes a lot of memory.
 """
 
 from collections.abc import Iterator
