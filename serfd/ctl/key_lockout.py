@@ -5,7 +5,6 @@ from __future__ import annotations
 lazy from collections.abc import Mapping
 lazy from typing import Any
 
-from serfd.client import commands
 from serfd.client.errors import RpcError
 from serfd.ctl.invocation import CommandFailure, render
 from serfd.ctl.output import failures_text, member_name
@@ -13,10 +12,10 @@ lazy from serfd.client.connection import Connection
 
 
 def check_use(client: Connection) -> None:
-    """Raise CommandFailure if a member is failed. Without the key, it could read no answer."""
-    if failed := _failed_members(client):
+    """Raise CommandFailure if a member is missing. Without the key, it could read no answer."""
+    if missing := _missing_members(client):
         raise CommandFailure(
-            f"Nothing was changed: that could lock out the failed members: {failed}.\n"
+            f"Nothing was changed: that could lock out rebooting or failed members: {missing}.\n"
             "When they are back, repeat -install and -use. If one is gone for good, run serfctl "
             "force-leave NAME. If they have this key, as when you go back to the old one, add "
             "-force."
@@ -24,14 +23,14 @@ def check_use(client: Connection) -> None:
 
 
 def check_removal(client: Connection, key: str) -> None:
-    """Raise CommandFailure if a member is failed, or has no other key after a restart."""
+    """Raise CommandFailure if a member is missing, or has no other key after a restart."""
     listed = _answer(client, "list-keys", None)
     holders = listed.get("Keys") or {}
     if key not in holders:  # the removal changes nothing, or fails for a reason of its own
         return
-    if failed := _failed_members(client):
+    if missing := _missing_members(client):
         raise CommandFailure(
-            f"Nothing was removed: that would lock out the failed members: {failed}.\n"
+            f"Nothing was removed: that would lock out rebooting or failed members: {missing}.\n"
             "One that has missed -install can return only while the old key is in use: to go back "
             "to it, run serfctl keys -force -use OLD. When they are back, repeat -install and -use "
             "with the new key. If one is gone for good, run serfctl force-leave NAME."
@@ -51,9 +50,8 @@ def check_removal(client: Connection, key: str) -> None:
             )
 
 
-def _failed_members(client: Connection) -> str:
-    reply = client.call("members-filtered", commands.members(status="failed").body)
-    return ", ".join(render(_names, reply))
+def _missing_members(client: Connection) -> str:
+    return ", ".join(render(_missing_names, client.call("members")))
 
 
 def _answer(client: Connection, command: str, body: Mapping[str, Any] | None) -> Mapping[str, Any]:
@@ -64,6 +62,8 @@ def _answer(client: Connection, command: str, body: Mapping[str, Any] | None) ->
         return error.body or {}
 
 
-def _names(reply: Mapping[str, Any]) -> list[str]:
-    """Return the names of the members that are listed, and of those that are only remembered."""
-    return sorted(map(member_name, [*(reply["Members"] or ()), *reply.get("Missing", ())]))
+def _missing_names(reply: Mapping[str, Any]) -> list[str]:
+    """Return the members that have failed or are expected back, but none that has left for good."""
+    listed = reply["Members"] or ()
+    failed = [member_name(member) for member in listed if member.get("Status") == "failed"]
+    return sorted(map(str, [*failed, *reply.get("Remembered", ()), *reply.get("ExpectedBack", ())]))

@@ -185,8 +185,8 @@ def with_list(body: bytes, key: str, entries: Sequence[object]) -> bytes:
     """Return a reply of `PackedMembers` with a further key, if there are `entries` for it."""
     if not entries:
         return body
-    # Both are packed maps with one key, whose first byte is the header.
-    return b"".join((b"\x82", body[1:], pack({key: entries})[1:]))
+    # Both are small packed maps, whose first byte is a header that counts their keys.
+    return b"".join((bytes([body[0] + 1]), body[1:], pack({key: entries})[1:]))
 
 
 def packed_instance(instance: Instance) -> bytes:

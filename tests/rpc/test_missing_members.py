@@ -1,5 +1,6 @@
 """`members-filtered` has the members that failed before the agent's restart, beside Serf's list."""
 
+from serfd.features.services.feature import ServicesFeature
 from tests.rpc.client import Client
 from tests.rpc.cluster import agent_of
 
@@ -18,3 +19,19 @@ def test_a_filter_for_failed_members_finds_those_of_before_a_restart(serf_cluste
 
     assert missing(Status="alive|failed", Tags={"role": "db"}) == [("n3", "failed")]
     assert missing(Status="failed", Tags={"role": "web"}) == missing(Status="alive") == []
+
+
+def test_a_member_that_has_left_for_a_reboot_is_named_until_it_is_removed(serf_cluster, serve):
+    cluster = serf_cluster(3)
+    for name, until_restart in ("n2", True), ("n3", False):
+        registry = ServicesFeature.of(cluster._agent_of(name)).registry
+        registry.set_maintenance("", enable=True, until_restart=until_restart)
+        cluster.run(2)
+        cluster.leave(name)
+    client = Client(serve(agent=agent_of(cluster)), cluster).shake_hands()
+    _, body = client.ask("members")
+    assert [each["Status"] for each in body["Members"]].count("left") == 2
+    assert body["ExpectedBack"] == ["n2"]
+    agent_of(cluster).force_leave("n2")
+    cluster.run(5)
+    assert client.ask("members")[1].keys() == {"Members"}

@@ -43,8 +43,15 @@ def test_the_members_answers_about_keys_are_printed_as_json(run, name, argv, fou
     assert json.loads(out) == found
 
 
-def test_a_member_that_is_missing_since_a_restart_keeps_the_key_from_changing(run):
-    body = {"Members": [], "Missing": [{"Name": "db1"}]}
+@pytest.mark.parametrize(
+    "body",
+    [
+        {"Members": [{"Name": "db1", "Status": "failed"}, {"Name": "old", "Status": "left"}]},
+        {"Members": [], "Remembered": ["db1"]},
+        {"Members": [{"Name": "db1", "Status": "left"}], "ExpectedBack": ["db1"]},
+    ],
+)
+def test_a_member_that_has_failed_or_is_rebooting_keeps_the_key_from_changing(run, body):
     with RecordedAgent(HELLO + reply(2, "", body)) as agent:
         code, out, err = run("keys", "-use", OLD_KEY, "-rpc-addr", agent.address)
     assert (code, out) == (1, "")
