@@ -2,9 +2,9 @@
 
 A wrong value that gets past the method it was given to fails far from its cause, or on other
 members. So it is refused at the call. Only what the manual names is converted: text for a payload,
-a status, a number or a duration, one string for a list, pairs for a dict, and None for a payload or
-for an argument that is empty by default. Bytes, a path or a status may stand for text, because the
-API itself hands those out.
+a status, a number or a duration, one string for a list, pairs for a dict, and None for a payload,
+an optional text or the filter of a lookup. Bytes, a path or a status may stand for text, because
+the API itself hands those out.
 
 The classes of the plugin API use this as a decorator, or `checked` on single methods. At a method's
 first call, each annotation is turned into a conversion, which returns the value in the wanted type,
@@ -48,6 +48,17 @@ _DURATIONS = frozenset({
     "allowance", "alone_after", "start_max", "stop_time", "retry_max",
 })  # fmt: skip
 """The names of the arguments that are numbers of seconds."""
+_OPTIONAL = frozenset({
+    "reason", "by", "note", "topic", "delete", "pid_file", "group", "bounds", "timeout", "delay",
+    "relay_factor",
+})  # fmt: skip
+"""The arguments for which None stands for an empty default. None of them chooses what a command
+acts on: there, empty means everything, and None is most likely a value that was not found."""
+_LOOKUPS = frozenset({
+    "members", "services", "services_of", "as_served", "instances", "coordinate", "rtt", "history",
+    "tags_room",
+})  # fmt: skip
+"""The methods that only return what they find, so that None may stand for any empty default."""
 _NEED_NO_LOOK = (str, bytes, bool, int, float, Member)
 """The types whose values are all valid, so that an argument of exactly that type is passed on
 unconverted. A string must also be ASCII for that."""
@@ -77,6 +88,8 @@ class _Parameter(NamedTuple):
     duration; otherwise None."""
     convert: _Convert
     default: object
+    is_none_default: bool
+    """Whether None stands for `default`."""
 
     def converted(self, value: object) -> object:
         if value is self.default:
@@ -84,7 +97,7 @@ class _Parameter(NamedTuple):
         try:
             return self.convert(value)
         except _Refused as refused:
-            if value is None and not self.default:  # such as "" or (); `Parameter.empty` is true
+            if value is None and self.is_none_default:
                 return self.default
             raise ArgumentError(
                 f"{self.label}{refused.place} is {_described(refused.value)}, "
@@ -158,7 +171,10 @@ def _parameters(method: Any) -> tuple[list[_Parameter], dict[str, _Parameter]]:
             first = get_args(hint)[0] if isinstance(hint, UnionType) else hint
             usual = first if first in _NEED_NO_LOOK and not is_duration else None  # NaN is a float
             convert = _conversion(hint, is_duration=is_duration)
-            named[name] = _Parameter(f"{title}(): {name}", usual, convert, parameter.default)
+            is_empty = not parameter.default  # such as "" or (); `Parameter.empty` is true
+            is_none_default = is_empty and (name in _OPTIONAL or title in _LOOKUPS)
+            label = f"{title}(): {name}"
+            named[name] = _Parameter(label, usual, convert, parameter.default, is_none_default)
             if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
                 positional.append(named[name])
     return positional, named

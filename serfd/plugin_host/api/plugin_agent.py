@@ -81,7 +81,7 @@ class PluginAgent(ClusterAgent):
     Results are plain values or Deferreds, which a coroutine awaits. A command that
     the cluster refuses fails with CommandError. An invalid argument raises ValueError immediately.
     Text is accepted for a payload, a status, a number or a duration (`"5s"`), one string for a
-    list, pairs for a dict, and None for empty defaults.
+    list, pairs for a dict, and None for optional texts.
     """
 
     def __init__(self, agent: "Agent", plugin: str, state_root: Path | None) -> None:

@@ -60,7 +60,7 @@ def test_values_that_worked_without_checks_keep_their_meaning(agent):
         def __getattr__(self, name):
             return getattr(agent, name)
 
-    assert not Selection(tags=iter([("role", "db"), ("role", "web")]), name=None)(agent.me)
+    assert not Selection(tags=iter([("role", "db"), ("role", "web")]))(agent.me)
     assert Selection(tags={"role": "web"}.items(), statuses={1})(agent.me)
     assert len(agent.catalog.instances(iter([agent.me]), "shop")) == 1
     owners = Owners(InFront(), prefer=["n1"], sticky=0, settle=0)

@@ -88,6 +88,12 @@ def test_every_argument_of_every_method_refuses_wrong_types(cluster, agent, both
         (lambda it: it.join(["a", 5]), r"addresses\[1\] is 5"),
         (lambda it: it.user_event(None), "name is None"),
         (lambda it: it.update_tags(None), "tags is None, expected a dict"),
+        (lambda it: it.drain(None), "instance is None"),
+        (lambda it: it.undrain(None), "instance is None"),
+        (lambda it: it.change_maintenance("n1", None, enable=True), "instance is None"),
+        (lambda it: it.query("restart", nodes=None), "nodes is None"),
+        (lambda it: it.query("restart", tags=None), "tags is None"),
+        (lambda it: it.watch(bool, service=None), "service is None"),
         (lambda it: it.drain(timeout=None), "timeout is None, expected seconds"),
         (lambda it: it.history(limit=math.inf), "limit is inf, expected a whole number"),
         (lambda it: it.members(tags=["db"]), "tags is of type list, expected a dict"),
@@ -137,7 +143,7 @@ def test_values_that_are_close_enough_keep_working(cluster, agent):
     assert cluster.plugin().events == [("deploy", b"1")]
 
 
-def test_none_stands_for_a_payload_and_for_an_argument_that_is_empty_by_default(cluster, agent):
+def test_none_stands_for_a_payload_an_optional_text_and_the_filter_of_a_lookup(cluster, agent):
     assert agent.services(None) == agent.services() != []
     assert agent.members(tags=None) == agent.members()
     assert agent.coordinate(None) == agent.coordinate()
