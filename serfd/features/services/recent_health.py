@@ -30,6 +30,11 @@ class RecentHealth:
             self._up_until.renew(instance, now)
         self._up = up
 
+    def forget(self, instance: str) -> None:
+        """Drop an instance that was removed on purpose, and not by a shutdown."""
+        self._up.discard(instance)
+        self._up_until.pop(instance, None)
+
     def were_up(self, now: float) -> set[str]:
         """Return the instances that are up, or that a shutdown may just have stopped."""
         began_at = now - SHUTDOWN_TIME_MAX

@@ -35,7 +35,8 @@ class Registrations:
         """`changed` is called after each change of `defined` or of a plugin's own verdicts."""
         self._ip = ""
         """The node's IP address, as the URLs of the checks in `defined` have it."""
-        self._configured = Definitions()
+        self.configured = Definitions()
+        """The instances and checks of the tables [services.ID]."""
         self.registered = Definitions()
         """The instances and checks that programs have registered, which must be stored."""
         self.provisions = Provisions(self._check_room)
@@ -101,10 +102,10 @@ class Registrations:
 
     def deregister(self, instance: str) -> None:
         """Remove a registered instance and its checks, if it exists."""
-        _refuse_configured("instance", {instance}, self._configured.instances)
+        _refuse_configured("instance", {instance}, self.configured.instances)
         self.provisions.refuse_change({instance}, ())
         instances = _without(self.registered.instances, instance)
-        self._change(self.registered._replace(instances=instances).yielding_to(self._configured))
+        self._change(self.registered._replace(instances=instances).yielding_to(self.configured))
 
     def register_check(self, instance: str, check: ServiceCheck, *, take_ids: bool) -> None:
         """Add or replace a check of an existing instance, or of the node if `instance` is empty."""
@@ -114,7 +115,7 @@ class Registrations:
 
     def deregister_check(self, check: str) -> None:
         """Remove a registered check, if it exists."""
-        _refuse_configured("check", {check}, self._configured.checks)
+        _refuse_configured("check", {check}, self.configured.checks)
         self.provisions.refuse_change((), {check})
         self._change(self.registered._replace(checks=_without(self.registered.checks, check)))
 
@@ -136,11 +137,11 @@ class Registrations:
     # Steps.
 
     def _refresh(self) -> None:
-        self._take(self._configured, self.registered)
+        self._take(self.configured, self.registered)
 
     def _change(self, registered: Definitions) -> None:
         """Replace the registered definitions; raise CommandError if they clash or do not fit."""
-        configured = self._configured
+        configured = self.configured
         _refuse_configured("instance", registered.instances, configured.instances)
         _refuse_configured("check", registered.checks, configured.checks)
         self.provisions.refuse_change(registered.instances, registered.checks)
@@ -152,7 +153,7 @@ class Registrations:
         for instance in sorted(registered.instances.keys() ^ self.registered.instances.keys()):
             what = "registered" if instance in registered.instances else "deregistered"
             _log.info("instance %r is %s", instance, what)
-        self._configured = configured
+        self.configured = configured
         self._ip = self._member_ip()
         self.defined = self.provisions.admit(registered.together_with(configured)).with_urls(
             self._ip

@@ -45,7 +45,7 @@ class ReturnLimit:
     def __post_init__(self, expired: Callable[[], None]) -> None:
         """`expired` runs when a withdrawal becomes overdue, and must lead to `find_overdue`."""
         self.timeout = inf
-        """The setting `return_timeout` in seconds; infinite until the daemon has set it."""
+        """The setting `return_timeout` in seconds; infinite until it is configured."""
         self._beginnings: dict[str, _UnattendedSince] = {}
         """The beginning of each unattended withdrawal, under the key that `_key` returns."""
         self._overdue: set[str] = set()

@@ -2,6 +2,8 @@
 
 import pytest
 
+from serfd.config.load import convert
+from serfd.config.services import ServiceSettings
 from serfd.features.services.recent_health import SHUTDOWN_TIME_MAX
 from serfd.features.services.withdrawals import UNDRAINED_SHUTDOWN
 from serfd.hooks import ProvidedInstance, Withdrawal
@@ -279,3 +281,31 @@ def test_a_late_instance_that_was_not_up_before_the_reboot_is_down_at_once(host,
     reboot(host)
     provide(host)
     assert provide(host, shop=STARTING) == "critical"
+
+
+def configure(host, *instances):
+    """Reload with these instances in the configuration, which the next start lacks."""
+    host.registry.prepare({instance: ServiceSettings(port=80) for instance in instances})()
+    host.cluster.run(2)
+
+
+@both_reboots
+@pytest.mark.parametrize("is_reloaded", [False, True])
+def test_a_service_that_the_configuration_has_lost_is_not_awaited(host, boot, is_reloaded):
+    configure(host, "old")
+    if is_reloaded:
+        configure(host)
+    boot(host)
+    report(host, "web")
+    assert (host.healths(), host.registry.withdrawals()) == ({"web": "passing"}, [])
+
+
+def test_nor_is_one_that_a_reload_removes_while_it_fails_after_the_boot(host):
+    host.registry.register("old", {"check": {"ttl": "10s"}})
+    report(host, "old")
+    reboot(host)
+    host.registry.prepare({"old": convert({"check": {"ttl": "10s"}}, ServiceSettings)})()
+    host.cluster.run(2)
+    assert host.healths()["old"] == "maint"
+    configure(host)
+    assert host.registry.withdrawals() == []
