@@ -17,6 +17,7 @@ from serfd.base.errors import CommandError, ConfigError, SerfdError
 from serfd.config.settings import Config
 from serfd.events import Member, MemberEvent, MemberEventKind, Query, Status, UserEvent
 from serfd.features.embedding import _OF_THE_DAEMON, QUERIES_MAX, ClusterEvent, Events
+from serfd.features.services.withdrawals import Withdrawal
 from serfd.sim.faults import Kind, draw_faults
 from serfd.system.net.asyncio_reactor import AsyncioReactor
 from tests.virtual_loop import run, until
@@ -226,6 +227,34 @@ def test_settings_of_the_daemon_are_refused() -> None:
     assert set(Config.__struct_fields__) > _OF_THE_DAEMON
     with pytest.raises(ConfigError, match="only the daemon has the setting 'plugins'"):
         tx.Cluster(None, "a", plugins={})
+
+
+@pytest.mark.parametrize("key", ["own_process", "resync_members", "share_stderr"])
+def test_so_are_those_that_only_concern_plugins(key: str) -> None:
+    settings: dict[str, Any] = {key: True}
+    with pytest.raises(ConfigError, match=f"only the daemon has the setting '{key}'"):
+        tx.Cluster(None, "a", bind="127.0.0.1:0", **settings)
+
+
+def test_expected_instances_apply() -> None:
+    async def scenario() -> None:
+        async with Nodes() as nodes:
+            cluster = nodes.start("n0", expected_instances={"web": 2})
+            status = await nodes.wait(cluster.cluster_status())
+            assert status.expected_instances == {"web": 2}
+
+    run(scenario)
+
+
+def test_return_timeout_applies() -> None:
+    async def scenario() -> None:
+        async with Nodes() as nodes:
+            cluster = nodes.start("n0", return_timeout="5s")
+            cluster.registry.withdraw(Withdrawal(author="deploy"))
+            await asyncio.sleep(10)
+            assert cluster.me.unattended == "overdue"
+
+    run(scenario)
 
 
 def test_a_failing_service_is_found_only_with_serve_when_all_fail() -> None:
