@@ -1,5 +1,7 @@
 """Streams with members that share no key with this node are counted and logged."""
 
+from socket import inet_aton
+
 import pytest
 
 from serfd.protocol.effects import Address
@@ -50,3 +52,15 @@ def test_of_several_members_at_one_host_the_one_with_the_port_is_named(
         one.hear(OneNode.alive("n2", node=f"m{port}", port=port))
     one.node.layer.stream_undecryptable(Address("10.0.0.2", 2))
     assert "m2 at 10.0.0.2 and this node have no key in common" in caplog.text
+
+
+@pytest.mark.parametrize(("host", "ports"), [("10.0.0.2", (1, 2)), ("127.0.0.1", (1,))])
+def test_nobody_is_named_if_the_sender_may_be_another(
+    host: str, ports: tuple[int, ...], caplog: pytest.LogCaptureFixture
+) -> None:
+    one = OneNode()
+    for port in ports:
+        one.hear(OneNode.alive("n2", node=f"m{port}", addr=inet_aton(host), port=port))
+    one.node.layer.stream_undecryptable(Address(host, 40001))
+    assert f"A node at {host} and this node have no key in common" in caplog.text
+    assert (counted(one), one.node.layer.other_keys.recent) == (1, "")
