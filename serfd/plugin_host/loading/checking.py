@@ -242,6 +242,7 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
     where = "Plugin.Settings" if isinstance(definition, type) else "Settings"
     known = getattr(kind, "__struct_encode_fields__", ())
     options = PluginOptions._fields
+    has_once = typed(table.get("once", False), bool) is True
     # Drop the options that serfd reads from any plugin's table, unless `Settings` names them too.
     table = {key: value for key, value in table.items() if key in known or key not in options}
     if kind is None:
@@ -279,7 +280,11 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
     try:
         _check_defaults(kind)
         table = typed(table, kind)
-        return msgspec.convert(table, kind, dec_hook=_seconds)
+        settings = msgspec.convert(table, kind, dec_hook=_seconds)
+        # A bundled plugin's settings cannot see the options, and its hook `reload` comes too late.
+        if not has_once and (advice := getattr(settings, "_lack_of_once", "")):
+            raise ConfigError(advice)
+        return settings
     except msgspec.ValidationError as error:
         invalid = msgspec_errors.parse(error, table, kind, _seconds)
         why = f"plugin {name!r}: {without_secrets(_explain(invalid, section))}"
