@@ -61,11 +61,9 @@ def _keeps_event_waiting(view: DeliveryView) -> bool:
         ):
             continue
         first = view.entries[0]
-        # With `handlers_dir`, any event may yet get a script. But every restart queues changes of
-        # members, and those are no reason for a note about a script that has outlasted it.
-        is_after_restart = first.run is not None and not first.run.script
+        # With `handlers_dir`, any event may yet get a script. But members change all the time.
         is_change = not isinstance(entry.row.event, UserEvent)
-        if is_after_restart and is_change and not view.context.terms.matches(entry.row.event):
+        if is_change and not view.context.terms.matches(entry.row.event):
             continue
         # An event from before a restart counts from the opening of the mailbox.
         since = max(entry.row.queued_at, view.table.opened_at)

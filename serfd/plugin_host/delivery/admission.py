@@ -36,6 +36,8 @@ class Admission:
         self._first_key = self._table.waiting.next_key
         """The rows from this key on have come to this instance."""
         self._table.count_handlers = self._count_handlers
+        self.unmatched: Callable[[int], None] = lambda _: None
+        """Is called with the key of each event that waits only because it may gain a handler."""
 
     def put(self, event: MemberEvent | ServiceEvent | UserEvent) -> None:
         """Let an event of the node's wait, if it concerns the plugin."""
@@ -48,7 +50,10 @@ class Admission:
         elif self._context.has_no_handler(event):
             self._table.end(Row(event), OutcomeState.NONE)  # it need not wait behind long work
         else:
+            key = self._table.waiting.next_key
             self.enqueue(event)
+            if not self._context.terms.matches(event):
+                self.unmatched(key)
 
     def enqueue(self, event: Pending) -> None:
         """Give an event a row; report an overflow."""
