@@ -13,6 +13,8 @@ from serfd.plugin_host.delivery.row import TOO_OLD, Row
 from serfd.plugin_host.hook_calls import hook_of
 from serfd.plugin_host.loading.terms import filters_for
 
+LEFT_OVER = "plugin %s: %d stored event(s) do not run; see serfctl deliveries %s"
+
 log = logging.getLogger("serfd.hooks.runner")
 
 
@@ -111,7 +113,11 @@ class Admission:
                 row.handlers = min(row.handlers, self._count_handlers(row.pending))
         self._has_declared = True
         missed, self._missed_early = self._missed_early, []
-        for row in missed:
+        left_over, self._table.left_over = self._table.left_over, []
+        if count := sum(self._context.terms.matches(row.event) for row in left_over):
+            name = self._context.plugin.name
+            log.warning(LEFT_OVER, name, count, name)
+        for row in (*left_over, *missed):
             if row.cause == "not run" and not (row.key or self._context.terms.matches(row.event)):
                 self._table.unlist(row.event)
                 row.detail = ""
