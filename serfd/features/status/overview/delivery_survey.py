@@ -136,7 +136,8 @@ class DeliverySurvey:
             unfinished = {(row.id, row.state) for row in command.unfinished(with_output=False)}
             rows = command.unfinished(with_output=with_output, since=question.since)
             finished += [row for row in rows if (row.id, row.state) not in unfinished]
-            notes += command.notes(is_brief=False, since=question.since)
+            if question.plugin or command.plugin.traits.has_handlers:  # as in the local list
+                notes += command.notes(is_brief=False, since=question.since)
         finished.sort(key=lambda row: -(row.age or 0))
         listed = _newest_that_fit(to_builtins(finished), question.finished_max)
         if len(listed) < len(finished):

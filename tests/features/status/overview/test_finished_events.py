@@ -61,6 +61,13 @@ def test_all_members_list_the_period_and_unfinished_events_of_any_age(operator, 
     assert client.unfinished("jbo", since=30)["Notes"] == ["n1, n2: no such plugin"]
 
 
+def test_a_plugin_that_lists_no_events_gets_a_note_only_if_it_is_named(operator, client):
+    operator.cluster.load("runner")
+    operator.wait(60)
+    assert client.unfinished(since=30)["Notes"] == []
+    assert "reports its failures itself" in client.unfinished("runner", since=30)["Notes"][0]
+
+
 def test_a_result_is_listed_after_a_restart_without_its_payload(operator, client):
     operator.send("v1")
     operator.cluster.restart("n2")
