@@ -19,7 +19,8 @@ def ran(monkeypatch):
 
     def run(machine, argv, **options):
         started.append(argv[-1])
-        return deferLater(machine.reactor, 300 if argv[-1].endswith(("deploy", "deploy/run")) else 0, result)
+        is_deploy = argv[-1].endswith(("deploy", "deploy/run"))
+        return deferLater(machine.reactor, 300 if is_deploy else 0, result)
 
     monkeypatch.setattr(VirtualMachine, "run_program", run)
     return started
