@@ -61,3 +61,5 @@ class PluginOutcome(Struct, frozen=True, omit_defaults=True):
     """Whether one member's call stands for all."""
     age: float = 0.0
     """Seconds since the event has reached this state; 0 while it is in the plugin's mailbox."""
+    may_recur: bool = False
+    """Whether this is a stored result, and the member would still take an equal event as new."""

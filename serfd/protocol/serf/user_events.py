@@ -146,7 +146,11 @@ class EventReceiver:
         """Whether an event is not held back here, and would be refused if it arrived now."""
         if time_of(digest) >= self.clock.time - RING_SIZE:
             return False
-        return digest not in self._in_order and digest not in self._coalescing_digests
+        return not self.holds(digest)
+
+    def holds(self, digest: bytes) -> bool:
+        """Whether an event has arrived, and waits for an earlier one or is being coalesced."""
+        return digest in self._in_order or digest in self._coalescing_digests
 
     def skip_times(self, last: int) -> None:
         """Give no new user event a Lamport time up to `last`, and wait for no such event."""

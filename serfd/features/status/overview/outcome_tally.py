@@ -19,8 +19,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from serfd.agent.asking import NoAnswer
+from serfd.agent.event_outcomes import NOT_ARRIVED, PluginOutcome
 from serfd.agent.event_outcomes import OutcomeState as State
-from serfd.agent.event_outcomes import PluginOutcome
 from serfd.features.status.overview.event_survey import WHY_UNANSWERED, Attendance, state_without
 
 RETURN_TIME = 20.0
@@ -251,11 +251,13 @@ class OutcomeTally:
         member.outcomes = outcomes
 
     def _since_send(self, outcome: PluginOutcome) -> PluginOutcome:
-        """Return the outcome without its age, or as unknown if it is older than the event.
+        """Return the outcome without its age, or a stand-in if it is older than the event.
 
         That happens because Lamport times recur after the whole cluster has restarted.
         """
         is_older = outcome.age > (self._now - self._began) * DRIFT
+        if is_older and outcome.may_recur and not self._is_past:
+            return PluginOutcome(outcome.plugin, State.WAITING, NOT_ARRIVED, once=outcome.once)
         if is_older and outcome.state not in _NO_HANDLER:
             why = "it has taken the event for an earlier, equal one"
             if self._is_past:

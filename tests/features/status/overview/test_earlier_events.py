@@ -1,5 +1,7 @@
 """`serfctl outcome` for an event that has only a result left, or that is superseded."""
 
+from math import inf
+
 import pytest
 
 from serfd.agent.host_link import NoHost
@@ -248,3 +250,41 @@ def test_the_runs_of_a_plugin_that_is_gone_still_supersede(lone, client):
     lone.cluster.unload("job")
     assert client.look_up("deploy", "v2").superseded == ["n1"]
     assert client.look_up("deploy", "v3").superseded == []
+
+
+# An equal event after a cold start.
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_the_wait_for_a_coalescing_event_ignores_an_equal_one_from_before_a_leave(
+    lone, client, has_failed
+):
+    lone.broken = {"v1"} if has_failed else set()
+    client.wait(coalesce=True)
+    lone.broken.clear()
+    lone.cluster.leave("n1")
+    lone.cluster.restart("n1")
+    waiting = client.begin(coalesce=True)
+    client.pass_time(0.1)
+    looking = client.begin(since=inf)
+    assert (waiting.finish().result, looking.finish().result) == ("succeeded", "succeeded")
+    assert looking.seconds > 0.5
+    assert lone.begun.count("v1") == 2
+
+
+def test_an_equal_event_is_awaited_on_a_member_that_it_reaches_late(start, monkeypatch):
+    client = start()
+    client.wait()
+    for member in ALL:
+        client.cluster.leave(member)
+    for member in ALL:
+        client.cluster.restart(member)
+    client.pass_time(5)
+    receiver = client.cluster._hosts["n2"].daemon.agent.event_intake.receiver
+    assert receiver.clock.time == 1
+    gossiped = receiver.gossiped
+    is_due = client.cluster.now + 0.6
+    monkeypatch.setattr(
+        receiver, "gossiped", lambda *args: client.cluster.now > is_due and gossiped(*args)
+    )
+    assert client.wait(timeout=120).result == "succeeded"
