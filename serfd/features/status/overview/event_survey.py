@@ -51,6 +51,11 @@ class ChosenOutcomes(Struct):
     outcomes: list[PluginOutcome]
 
 
+class _DatedLeaves(Struct):
+    names: list[str] | None
+    """Those that have left since an event; None if the member cannot tell when that arrived."""
+
+
 class Attendance(NamedTuple):
     """The members from which an event's outcome is expected, by whether they can be asked."""
 
@@ -79,6 +84,9 @@ class EventSurvey:
             agent, "/chosen-outcome", _OutcomeAsk, ChosenOutcomes, self._own_chosen_outcomes
         )
         self._leaves = LongTopic(agent, "/left-since", _OutcomeAsk, list[str], self._own_leaves)
+        self._dated_leaves = LongTopic(
+            agent, "/dated-leaves", _OutcomeAsk, _DatedLeaves, self._own_dated_leaves
+        )
         self._later_runs = LongTopic(
             agent, "/later-runs", _OutcomeAsk, dict[str, bool], self._own_later_runs
         )
@@ -126,9 +134,14 @@ class EventSurvey:
     async def left_since(self, event: UserEvent | KnownEvent) -> set[str]:
         """Return the members that an event was for, and that any member has seen leave since."""
         # This node's own list may lack them, as after a restart.
-        answers = await self._leaves.survey(
-            sorted(self.attendance().living), _question_about(event)
-        )
+        question = _question_about(event)
+        dated = await self._dated_leaves.survey(sorted(self.attendance().living), question)
+        lists = [it.names for it in dated.values() if not isinstance(it, NoAnswer)]
+        if certain := [names for names in lists if names is not None]:
+            return set().union(*certain)
+        # Nobody knows when the event arrived, so any leave may have followed it.
+        reached = (member for member, answer in dated.items() if answer is not NoAnswer.SILENT)
+        answers = await self._leaves.survey(sorted(reached), question)
         return {name for names in answers.values() if isinstance(names, list) for name in names}
 
     async def superseded_on(
@@ -178,15 +191,30 @@ class EventSurvey:
         return ChosenOutcomes(is_chosen, tags, outcomes)
 
     def _own_leaves(self, asker: str, question: _OutcomeAsk) -> list[str]:
+        arrival = self._arrival_of(question.digest)
+        return [] if arrival is None else self._left_within(*arrival)
+
+    def _own_dated_leaves(self, asker: str, question: _OutcomeAsk) -> _DatedLeaves:
+        age, envelope = self._arrival_of(question.digest) or (inf, "")
+        return _DatedLeaves(None if age == inf else self._left_within(age, envelope))
+
+    def _arrival_of(self, digest: bytes) -> tuple[float, str] | None:
+        """Return an event's age here, or infinity, and its envelope; None for an unknown event."""
         intake = self._agent.event_intake
-        for event in intake.recent():
-            if event_digest(event) == question.digest:
-                age = self._agent.reactor.seconds() - intake.delivered_at(event)
-                return self._left_within(age, event.envelope)
-        for past in self._agent.plugin_host.past_events():
-            if past.digest == question.digest:  # a result does not say when its event arrived
-                return self._left_within(inf, past.envelope)
-        return []
+        recent = next((event for event in intake.recent() if event_digest(event) == digest), None)
+        if recent is not None:
+            if recent in intake.receiver.made_up:  # it was sent while this member was away
+                return inf, recent.envelope
+            age = self._agent.reactor.seconds() - intake.delivered_at(recent)
+            if age < inf:
+                return age, recent.envelope
+        results = [past for past in self._agent.plugin_host.past_events() if past.digest == digest]
+        if not results:
+            return None if recent is None else (inf, recent.envelope)
+        # A date in the future proves nothing: the host has booted with a clock that is behind.
+        now = self._agent.wall_clock()
+        ages = (now - past.arrived_at for past in results if 0 < past.arrived_at <= now)
+        return max(ages, default=inf), results[0].envelope
 
     def _left_within(self, age: float, envelope: str) -> list[str]:
         left = {name for name, seconds in self.attendance().left.items() if seconds < age}

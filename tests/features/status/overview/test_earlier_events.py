@@ -288,3 +288,35 @@ def test_an_equal_event_is_awaited_on_a_member_that_it_reaches_late(start, monke
         receiver, "gossiped", lambda *args: client.cluster.now > is_due and gossiped(*args)
     )
     assert client.wait(timeout=120).result == "succeeded"
+
+
+# Members that have left.
+
+
+@pytest.mark.parametrize(
+    ("hosts", "restarted"), [(ALL, ["n2"]), (ALL, ["n1", "n2"]), (["n1"], ["n2"])]
+)
+def test_a_member_that_left_before_the_send_does_not_count_after_restarts(start, hosts, restarted):
+    client = start(hosts)
+    client.cluster.leave("n3")
+    client.pass_time(30)
+    client.wait()
+    for member in restarted:
+        client.pass_time(5)
+        client.cluster.restart(member)
+    found = client.look_up()
+    assert (found.result, "n3" in found.states) == ("succeeded", False)
+
+
+@pytest.mark.parametrize("hosts", [ALL, ["n3"]])
+def test_a_member_that_left_after_its_failure_counts_after_restarts(start, hooks, hosts):
+    client = start(hosts)
+    hooks.broken = {"n3"}
+    client.wait()
+    client.cluster.leave("n3")
+    for member in "n1", "n2":
+        client.pass_time(5)
+        client.cluster.restart(member)
+    client.pass_time(30)
+    found = client.look_up()
+    assert (found.result, found.states["n3"]) == ("unknown", "down")
