@@ -20,9 +20,10 @@ DETAIL_MAX = 200
 class ResultRows:
     """A result has no payload, and no output of a script."""
 
-    def __init__(self, table: Table, member: str) -> None:
+    def __init__(self, table: Table, member: str, era: float) -> None:
         self._table = table
         self._member = member
+        self._era = era
         self._last_user_event = self._last_change = 0
         """The serial numbers of the last results."""
 
@@ -38,7 +39,8 @@ class ResultRows:
             else:
                 self._last_change = result.serial
             age = max(0.0, table.date() - result.time)
-            if is_new and age < RESULT_AGE_MAX and result.member == self._member:
+            is_own = result.member == self._member and result.era == self._era
+            if is_new and is_own and age < RESULT_AGE_MAX:
                 rows.append(row := self._row_of(result, age))
                 (table.ended if result.kind == "user" else table.ended_changes).append(row)
         done = (row for row in rows if row.state is not OutcomeState.FAILED)
@@ -55,7 +57,7 @@ class ResultRows:
             slot = ResultSlot(ENDED_MAX + serial % ENDED_MAX)
         detail = cut(escape_line(row.detail), DETAIL_MAX) if row.detail else ""
         ending = row.state.value, row.attempts, detail, row.by
-        return slot, Result(serial, self._member, *ending, *astuple(past))
+        return slot, Result(serial, self._member, self._era, *ending, *astuple(past))
 
     def _row_of(self, result: Result, age: float) -> Row:
         past = PastEvent(*(getattr(result, name) for name in PastEvent.__struct_fields__))

@@ -1,6 +1,7 @@
 """`serfctl outcome` for an event that has only a result left, or that is superseded."""
 
 from math import inf
+from pathlib import Path
 
 import pytest
 
@@ -320,3 +321,23 @@ def test_a_member_that_left_after_its_failure_counts_after_restarts(start, hooks
     client.pass_time(30)
     found = client.look_up()
     assert (found.result, found.states["n3"]) == ("unknown", "down")
+
+
+# A run that has stored no results.
+
+
+@pytest.mark.parametrize("record", ['{"version": 1}', None], ids=["rollback", "failing disk"])
+def test_results_do_not_count_after_a_run_that_may_have_stored_none(lone, client, record):
+    lone.send("v1")
+    path = Path(lone.cluster._config.state_dir, "last-run.json")
+    lone.cluster.stop("n1")
+    if record is None:
+        path.unlink()
+    else:
+        path.write_text(record)
+    for _ in range(2):
+        lone.cluster.restart("n1")
+        assert client.look_up("deploy", "v1").result == "not-found"
+    lone.send("v3")
+    lone.cluster.restart("n1")
+    assert client.look_up("deploy", "v3").result == "succeeded"
