@@ -139,7 +139,6 @@ class Coordinator:
         self.hook_health = HookHealth()
         """How this member's hook has fared lately, and so whether it lets the others go first."""
         self.view = MemberView(agent, ledger.history, has_started)
-        self.view.start(filter(self.covers, mailbox))
         # A stored event that the last daemon was still coalescing may yet be replaced by a newer
         # one of its name.
         stored = (event for event in mailbox if isinstance(event, UserEvent))
@@ -147,6 +146,7 @@ class Coordinator:
             map(digest_of, filter(table.store.was_coalescing, stored))
         )
         self._receipts_file = ReceiptsFile(agent, plugin, state_dir, ledger)
+        self.view.start(filter(self.covers, mailbox))  # these changes follow what the file has
         self._left_script = LeftScript(agent, table, lambda: self._instance.program_age_max)
         topic = Topic(f"/once {plugin}", OnceQuestion, OnceAnswer)
         poller = Poller(agent, topic, ledger, self.view, lambda: self._instance.is_stopping)
@@ -169,7 +169,7 @@ class Coordinator:
         )
         self.catch_up = OutcomeCatchUp(agent, table, ledger, poller, self._caught_up)
         self.catch_up.met(self.view.others())
-        self._absent = AbsentMembers(agent, poller, lambda event: self._instance.put(event))
+        self._absent = AbsentMembers(agent, poller, self._report_absent)
         # After a power cut of all, nobody has seen the absent members fail. A coordinator that a
         # later reload creates does not look for them.
         if self._receipts_file.has_ended_abruptly and not has_started():
@@ -250,6 +250,8 @@ class Coordinator:
             self._left_script.forget()
         if result.is_done and isinstance(event, UserEvent):
             self._receipts_file.save_soon()
+        elif result.is_done:
+            self._receipts_file.member_event_ended()
         return result
 
     async def follow(self, event: UserEvent) -> HookResult:
@@ -375,6 +377,10 @@ class Coordinator:
             return result
         finally:
             poll.is_over = True
+
+    def _report_absent(self, event: MemberEvent) -> None:
+        self._receipts_file.follow_absences(member.name for member in event.members)
+        self._instance.put(event)
 
     def _later(self, awaited: str) -> HookResult:
         self.awaited = awaited

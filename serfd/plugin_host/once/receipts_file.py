@@ -5,18 +5,25 @@ members restart one by one. A member that was down throughout returns with v1 st
 Without this file, nobody could tell it that v2 has run and that v1 must not.
 
 The file also tells whether the previous daemon stopped cleanly, or was killed or lost power.
+And it names the members that `AbsentMembers` has reported. If they have run all along, nobody else
+sees them join, so this member owes that call, also after a further restart.
 """
 
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.agent import Agent
-from serfd.plugin_host.once.change_history import Item
+from serfd.base.bounded import BoundedMap
+from serfd.events import MemberEventKind
+from serfd.plugin_host.once.change_history import Item, presence_subject
 from serfd.plugin_host.once.ledger import PAUSE, Ledger
-from serfd.plugin_host.once.messages import NUMBER_MAX
+from serfd.plugin_host.once.messages import NO_CALL, NUMBER_MAX
+from serfd.protocol.serf.missing import MISSING_MAX
+from serfd.protocol.wire.gomsgpack import as_bytes
 from serfd.system.timer import Timer
 
 FOLDER = "once.d"
@@ -33,6 +40,13 @@ class StoredReceipt(Struct, frozen=True, gc=False):
     caller: bytes  # the name of the member that has made that call
 
 
+class StoredAbsence(Struct, frozen=True):
+    """A member that was reported as absent, and whose join has had no call since."""
+
+    name: bytes
+    call: Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
+
+
 class StoredReceipts(Struct, frozen=True):
     """The content of the file."""
 
@@ -42,13 +56,15 @@ class StoredReceipts(Struct, frozen=True):
 
     It also stays false if the daemon stops before `AbsentMembers` has reported those that did not
     return after a power cut, so that the next daemon reports them."""
+    absences: list[StoredAbsence] | UnsetType = UNSET
+    """Left out if there are none, because an earlier release warns of the key after a rollback."""
 
 
 class ReceiptsFile:
     """Loads and saves the file of one plugin.
 
     Receipts are stored only if the node has a snapshot. They identify events by Lamport time, and
-    without a snapshot that clock starts over at each restart. `is_complete` is stored either way.
+    without a snapshot that clock starts over at each restart. The rest is stored either way.
     """
 
     def __init__(self, agent: Agent, plugin: str, state_dir: Path | None, ledger: Ledger) -> None:
@@ -64,6 +80,15 @@ class ReceiptsFile:
         """Whether the last daemon with this plugin was killed, or lost its power."""
         self._is_complete = False
         self._timer.set(0.0)  # record at once that a daemon is running
+        self._absences: BoundedMap[str, int] = BoundedMap(MISSING_MAX)
+        """By member, the number of the call that has reported it, or `NO_CALL` before that."""
+        for absence in stored.absences or ():
+            name = absence.name.decode(errors="surrogateescape")
+            self._absences[name] = absence.call
+            # Without a digest it is no receipt for other members, which may see a later failure.
+            report = Item(presence_subject(name), b"", call=absence.call)
+            ledger.history.latest.renew(report.subject, report)
+            ledger.restore([report])
         # Drop receipts that are ahead of the Lamport clock. If it has gone back, as it does after a
         # leave, they could be mistaken for those of new events.
         ledger.restore(
@@ -83,6 +108,24 @@ class ReceiptsFile:
         """Write the receipts within `PAUSE` seconds."""
         if self._stores_receipts:
             self._timer.set_within(PAUSE)
+
+    def follow_absences(self, names: Iterable[str]) -> None:
+        """Store the calls that report these members, until their joins have had theirs."""
+        for name in names:
+            self._absences[name] = self._absences.get(name, NO_CALL)
+
+    def member_event_ended(self) -> None:
+        """Write the file if a call has reported an absent member, or its join."""
+        for name, call in list(self._absences.items()):
+            latest = self._ledger.history.latest.get(presence_subject(name))
+            if latest is None or latest.call is None:
+                continue
+            if latest.kind is MemberEventKind.JOIN:
+                del self._absences[name]
+                self._file.save_soon()
+            elif latest.call > call:
+                self._absences[name] = latest.call
+                self._file.save_soon()
 
     def save_in_time(self) -> Deferred[str]:
         """Write the receipts now; fires with "" on success, or else with the error message."""
@@ -106,4 +149,7 @@ class ReceiptsFile:
             StoredReceipt(receipt.digest, receipt.ltime, receipt.name, receipt.call, receipt.caller)
             for receipt in receipts
         ]
-        return StoredReceipts(rows, self._is_complete)
+        absences = [
+            StoredAbsence(as_bytes(name), call) for name, call in self._absences.items() if call
+        ]
+        return StoredReceipts(rows, self._is_complete, absences or UNSET)
