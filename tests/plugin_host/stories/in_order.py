@@ -45,16 +45,13 @@ def overtaken_events(record):
 def passed_events(record):
     """A member that returns begins no event that another has given up, and followed with a later.
 
-    That takes the other member in reach, and not restarted. An operator may ask for such a call,
-    and without a snapshot, a replay repeats the member's own failures.
+    That takes the other member in reach, and not restarted. An operator may ask for such a call.
     """
     for late in record.calls:
         event, life = late.event, late.life
         is_first = next(it for it in life.calls if it.event is event) is late
         was_missed = event.sent_at < life.began and life.mailbox.get(event, inf) <= life.met_at
         if not is_first or not was_missed or any(it.event is event for it in record.retries):
-            continue
-        if not record.setup.has_snapshots and record.failed_at(event, life.member) < life.began:
             continue
         for witness in record.lives:
             is_in_reach = witness.ended > late.began and record.reaches(late, witness.member)
