@@ -103,6 +103,8 @@ def test_a_failing_page_beside_an_older_member_can_be_skipped_and_harms_no_rollb
     assert "not answered ('n1'" not in skipped.stdout
     assert set(pages.read_text().split()) == {"n3", "n4"}
     new.kill()
+    # n2 returns on another port, which is a conflict of names while n1 lists it as alive.
+    until_is("n2 as n1 sees it", lambda: old.statuses()["n2"], "failed")
     earlier_log = new.log()
     rolled_back = start_release("n2", config=config("n2", "member-failed=true"))
     for each in old, rolled_back:
