@@ -81,13 +81,13 @@ def _without_known(text: str, spared: tuple[type[str], ...]) -> str:
     return without_whole(sorted(found, key=lambda known: (-len(known), known)), text)
 
 
-def without_urls_of(command: str, text: str) -> str:
-    """Return `text` with only the scheme, host and port of those URLs that a command line has."""
+def logged_output(command: str, text: str) -> str:
+    """Return a handler's output without what `logged_command` hides. Other URLs stay whole."""
 
     def shown(url: re.Match[str]) -> str:
         return _host_in_sentence(url) if url[0].rstrip(_PUNCTUATION) in command else url[0]
 
-    return URL.sub(shown, text)
+    return URL.sub(shown, _without_known(text, spared=(WholeSecret, HandlerText)))
 
 
 def program_of(command: str) -> str:
