@@ -27,8 +27,8 @@ NO_NEWS = Ending("none")
 class TakenRow:
     """Takes the row on entering `with`. Unless the block raises, it must `finish` or `detach`.
 
-    While the receiver may be getting a user event, the row's record says so. After a kill, the host
-    then lists the event as interrupted, instead of delivering it again.
+    While the receiver may be getting a user event, the row's record says so. If a kill or a reload
+    cuts the hook off, the host then lists the event as interrupted, instead of delivering it again.
     """
 
     def __init__(self, agent: Agent, event: str) -> None:

@@ -106,3 +106,17 @@ def test_a_change_that_equals_a_refused_one_is_posted_once(start, receiver):
         op.cluster.update_tags("n2", role=role)
         op.wait(20)
     assert len(receiver.posts()) == 4
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_such_a_post_is_also_listed_if_a_reload_cuts_it_off(start, receiver, own_process):
+    op = start(own_process=own_process)
+    receiver.refuses, receiver.refusal = lambda post: True, (504, {})
+    op.send("v1", wait=16)
+    receiver.refuses = lambda post: False
+    table = {"url": f"http://{receiver.address}", "events": ["user"], "own_process": own_process}
+    op.cluster.reload(on="n1", rate=5, **table)
+    assert posted(op.cluster, receiver) == []
+    assert op.rows()["v1"]["error"].startswith("interrupted")
+    op.retry("v1")
+    assert posted(op.cluster, receiver) == ["v1"]
