@@ -1,7 +1,8 @@
 """The program of the *script parent*, which starts a daemon's scripts and stores how they end.
 
 Only a parent learns an exit status, so this one outlasts the daemon until its last script has
-ended. It runs in an interpreter of its own, and imports as little as it can to stay small.
+ended. It also holds each script's output open, or the daemon's end would kill the script by SIGPIPE.
+It runs in an interpreter of its own, and imports as little as it can to stay small.
 
 Its standard output is a socket to the daemon. Each message is a tuple in `marshal`'s format: a
 kind, the number of the run, and a value.
@@ -25,7 +26,8 @@ MESSAGE_MAX = 8192
 
 # From the daemon:
 START = "start"
-"""Brings four files: the script's three streams, and one with the arguments of `_Parent._start`."""
+"""Brings six files: the script's three streams, the reading ends of its two outputs, and one with
+the arguments of `_Parent._start`."""
 CUT_OFF = "cut off"
 """The daemon is about to end the script."""
 
@@ -47,6 +49,8 @@ _CLOCK_TOLERANCE = 0.1
 _WRITE_WAIT = 1.0
 """Seconds for which a write may hold up the scripts of a daemon."""
 _DISK_HANGS = "the disk does not answer"
+_DISCARD = "PATH=$PATH:/usr/bin:/bin; exec 3<&1 4<&2 >/dev/null 2>&1; cat <&3 & cat <&4 &"
+"""It gets the pipes to read in place of its two outputs."""
 _FOR_DAEMON = {
     signal.SIGHUP,
     signal.SIGINT,
@@ -96,6 +100,21 @@ class _Script:
         self.exit_file = exit_file
         self.token = token
         self.is_cut_off = False
+        self.outputs: list[int] = []
+        """The reading ends, which only the daemon uses while it runs."""
+
+    def discard_output(self) -> None:
+        """Leave the output to processes that read it until its last writer has ended."""
+        files = {}
+        try:
+            for number, output in enumerate(self.outputs, start=1):
+                # Our copy shares the daemon's O_NONBLOCK, with which `cat` fails.
+                files[number] = os.open(f"/proc/self/fd/{output}", os.O_RDONLY)
+            os.waitpid(spawn_leader("/bin/sh", ("sh", "-c", _DISCARD), {}, files), 0)
+        except OSError:  # SIGPIPE is better than a script that hangs at a full pipe
+            pass
+        _close_all(list(files.values()))
+        _close_all(self.outputs)
 
 
 class _Disk:
@@ -193,6 +212,8 @@ class _Parent:
                 continue
             if not message:
                 self._has_daemon = False
+                for script in self._scripts.values():
+                    script.discard_output()
                 return
             kind, number, _ = marshal.loads(message)
             if kind == START:
@@ -202,18 +223,18 @@ class _Parent:
                     script.is_cut_off |= script.number == number
 
     def _take_request(self, number: int, files: list[int]) -> None:
-        *streams, request = files
+        streams, outputs, request = files[:3], files[3:5], files[5]
         try:
             with open(request, "rb", buffering=0, closefd=False) as opened:
                 arguments = marshal.loads(opened.read())
-            self._start(number, dict(enumerate(streams)), *arguments)
+            script = self._start(number, dict(enumerate(streams)), *arguments)
+            script.outputs, outputs = outputs, []
         except OSError as error:
             self._reply(NOT_STARTED, number, error.errno)
         except ValueError as error:
             self._reply(NOT_STARTED, number, str(error))
         finally:
-            for file in files:
-                os.close(file)
+            _close_all([*streams, *outputs, request])
 
     def _start(
         self,
@@ -226,18 +247,20 @@ class _Parent:
         pid_template: bytes,
         exit_file: bytes,
         token: bytes,
-    ) -> None:
+    ) -> _Script:
         pid = spawn_leader(argv[0], argv, env, streams)
-        self._scripts[pid] = _Script(number, deadline, exit_file, token)
+        self._scripts[pid] = script = _Script(number, deadline, exit_file, token)
         ticks = _start_ticks(pid)
         self._reply(STARTED, number, (pid, ticks))
         # The daemon cannot write this file: the script may have killed it already.
         if failure := self._write(pid_file, pid_template % (pid, ticks)):
             self._reply(NO_PID_FILE, number, failure)
+        return script
 
     def _finish(self, ended: os.waitid_result) -> None:
         """Store a script's status. Until it is reaped, a later daemon takes it for running."""
         script = self._scripts.pop(ended.si_pid)
+        _close_all(script.outputs)
         has_exited = ended.si_code == os.CLD_EXITED
         status = ended.si_status if has_exited else 128 + ended.si_status
         is_killed = not has_exited and ended.si_status == signal.SIGKILL
@@ -258,6 +281,11 @@ class _Parent:
             self._daemon.send(marshal.dumps((kind, number, value)))
         except OSError:  # the daemon has gone
             pass
+
+
+def _close_all(files: list[int]) -> None:
+    while files:
+        os.close(files.pop())
 
 
 def _start_ticks(pid: int) -> int:

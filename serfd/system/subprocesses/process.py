@@ -115,7 +115,8 @@ def run_process(
     program's start if `guard_at_once`, otherwise after `GUARD_DELAY`.
 
     With an `exit_file`, which needs a `pid_file`, `parent` starts the program and stores its status
-    for a later daemon. The default is a parent for this run alone.
+    for a later daemon. It also guards the output from the start, for as long as the program runs.
+    The default is a parent for this run alone.
 
     Fails with OSError if the program cannot be started: FileNotFoundError if it does not exist or
     is not in the PATH of `env`, PermissionError if it is not executable; both name the program.

@@ -92,7 +92,7 @@ class ScriptParent:
         self._connection: _Connection | None = None
 
     def start(self, listener: Listener, streams: Sequence[int]) -> Callable[[], None]:
-        """Ask for a script with these three streams. Raises OSError.
+        """Ask for a script with three streams, and our ends of its outputs. Raises OSError.
 
         Returns the function that keeps the script's status from being stored.
         """

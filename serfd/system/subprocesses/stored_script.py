@@ -48,6 +48,7 @@ class StoredScript:
                 if stdin is None:
                     stdin = self._add_input(passed_on)
                 streams = [stdin, self._add_output(1, passed_on), self._add_output(2, passed_on)]
+                streams += self.pipes[1].fileno(), self.pipes[2].fileno()
                 prepare()
                 self.cut_off = parent.start(self, streams)
         except OSError, ValueError:

@@ -366,3 +366,30 @@ def test_a_script_whose_parent_dies_keeps_its_lane_until_its_end(host, caplog):
     assert host.result(host.start("true", lane="members")).status == 0
     host.let_go()
     assert host.result(run).status_text == "signal: killed"
+
+
+KILLED_DAEMON = """
+import os, sys
+from twisted.internet import reactor
+from serfd.system.subprocesses.process import run_process
+from serfd.system.subprocesses.stored_script import ExitFile
+
+run_process(
+    reactor, ["/bin/sh", "-c", sys.argv[1]], env=os.environ, timeout=None, output_max=100,
+    pid_file="user.pid", exit_file=ExitFile("user", "user.exit"), guard_at_once=False,
+)
+reactor.run()
+"""
+
+
+def test_a_script_and_its_child_can_print_if_the_daemon_is_killed_at_once(host):
+    flood = "seq 100000 && seq 100000 >&2"
+    child = f"until [ -e user.exit ]; do sleep 0.02; done; {flood} && touch done"
+    line = f"kill -9 $PPID; {WAITING}; ({child}) & {flood}"
+    env = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+    daemon = subprocess.run([sys.executable, "-c", KILLED_DAEMON, line], env=env, check=False)
+    assert daemon.returncode == -signal.SIGKILL
+    host.let_go()
+    until("the script has ended", lambda: exits_in(host.folder))
+    assert exits_in(host.folder) == {"user": 0}
+    until("so has its child", (host.folder / "done").exists)
