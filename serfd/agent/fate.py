@@ -29,6 +29,11 @@ class RunRecord(Struct, frozen=True, omit_defaults=True):
     is_silent: bool = False
     """Whether the script has exited with 1 without any output, and so may only be a filter."""
 
+    @property
+    def attempts(self) -> int:
+        """The executions that have not succeeded."""
+        return self.failures + self.cut_offs
+
 
 Runs: TypeAlias = Mapping[str, RunRecord]
 
