@@ -54,3 +54,12 @@ class Fate(Struct, frozen=True, omit_defaults=True):
 NO_RUNS: Runs = {}
 UNTOUCHED = Fate()
 IN_HOOK = Fate({HOOK: RunRecord(state="running")})
+
+
+def may_be_filter(status: int, lane: str) -> bool:
+    """Return whether a script whose output nobody has seen may only have ignored its event.
+
+    A filter for this member's own leave always outlasts the daemon. One for a user event rarely
+    does, so the status 1 is more likely a deploy's that has failed.
+    """
+    return status == 1 and lane != "user"
