@@ -112,10 +112,10 @@ def test_a_change_that_equals_a_refused_one_is_posted_once(start, receiver):
 def test_such_a_post_is_also_listed_if_a_reload_cuts_it_off(start, receiver, own_process):
     op = start(own_process=own_process)
     receiver.refuses, receiver.refusal = lambda post: True, (504, {})
-    op.send("v1", wait=16)
-    receiver.refuses = lambda post: False
+    op.send("v1", wait=0.2)
     table = {"url": f"http://{receiver.address}", "events": ["user"], "own_process": own_process}
     op.cluster.reload(on="n1", rate=5, **table)
+    receiver.refuses = lambda post: False
     assert posted(op.cluster, receiver) == []
     assert op.rows()["v1"]["error"].startswith("interrupted")
     op.retry("v1")
