@@ -1,7 +1,7 @@
 """The program of the *script parent*, which starts a daemon's scripts and stores how they end.
 
 Only a parent learns an exit status, so this one outlasts the daemon until its last script has
-ended. It also holds each script's output open, or the daemon's end would kill the script by SIGPIPE.
+ended. It also holds each script's output open, or the daemon's end would kill it by SIGPIPE.
 It runs in an interpreter of its own, and imports as little as it can to stay small.
 
 Its standard output is a socket to the daemon. Each message is a tuple in `marshal`'s format: a

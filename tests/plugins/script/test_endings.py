@@ -18,7 +18,7 @@ from tests.plugins.script.test_runs import FAILS, HANGS, Deploys
 
 class DefaultDeploys(Deploys):
     def __init__(self, *plans):
-        super().__init__(*plans, waits=False, durable=False)
+        super().__init__(*plans, waits=False, durable=False, rejoins_after_leave=False)
 
     def _config(self, member, version=0):
         config = super()._config(member, version)
