@@ -12,8 +12,8 @@ from serfd.system.subprocesses.pid_file import Program
 from tests.plugin_host.dead_letters.operating import Operator
 from tests.plugin_host.stories.hooks import PLUGIN
 from tests.plugin_host.stories.programs import Plan, program_ends
+from tests.plugins.script.deploys import FAILS, HANGS, Deploys
 from tests.plugins.script.script_host import Running, member, result
-from tests.plugins.script.test_runs import FAILS, HANGS, Deploys
 
 
 class DefaultDeploys(Deploys):
