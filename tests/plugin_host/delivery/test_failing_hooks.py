@@ -41,6 +41,64 @@ def test_the_success_of_another_hook_does_not_hide_the_failures(serf_cluster, ow
     assert not [each for each in cluster.problems() if each.kind == "plugin"]
 
 
+class Roster:
+    is_down = False
+
+    @hookimpl
+    def member_join(self):
+        if self.is_down:
+            raise OSError("the list is down")
+
+    @hookimpl
+    def member_failed(self):
+        self.member_join()
+
+    @hookimpl
+    def member_leave(self):
+        self.member_join()
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+@pytest.mark.parametrize("end", ["fail", "leave"])
+def test_the_warning_ends_when_resync_has_no_call_left_to_repeat(serf_cluster, own_process, end):
+    cluster = serf_cluster(3)
+    roster = cluster.load(Roster, own_process=own_process, resync_members=True)
+    roster.is_down = True
+    with cluster.errors_allowed():
+        getattr(cluster, end)("n3")
+        cluster.run(30)
+        assert "keeps failing" in cluster.problems()[0].cause
+        cluster.restart("n3")
+        cluster.run(30)
+        assert "keeps failing" in cluster.problems()[0].cause
+    roster.is_down = False
+    cluster.run(120)
+    assert cluster.problems() == []
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_reload_ends_the_warning_although_the_plugin_is_unchanged(serf_cluster, own_process):
+    cluster = serf_cluster(3)
+    pager = cluster.load(Pager, own_process=own_process)
+    with cluster.errors_allowed():
+        for _ in range(3):
+            cluster.fail("n3")
+            cluster.restart("n3")
+    assert "after a fix, run serfctl reload" in cluster.problems()[0].remedy
+    assert cluster.reload() is pager
+    assert cluster.problems() == []
+
+
+def test_a_reload_keeps_the_warning_while_resync_repeats_the_call(serf_cluster):
+    cluster = serf_cluster(3)
+    cluster.load(Roster, resync_members=True).is_down = True
+    with cluster.errors_allowed():
+        cluster.fail("n3")
+        cluster.run(30)
+        cluster.reload()
+    assert "keeps failing: member_failed('n3')" in cluster.problems()[0].cause
+
+
 class Orders:
     def __init__(self, agent):
         self.clock = agent.reactor
