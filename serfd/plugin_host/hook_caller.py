@@ -259,7 +259,11 @@ class HookCaller:
             is_by_setting = limit == self._agent.hook_timeout and not timer.active()
             setting = " (hook_timeout)" if is_by_setting else ""
             self._tally.failed(f"{call} did not finish in time{setting}", timed_out=True)
-            log.error("plugin %s: %s did not finish in time; cancelling it", self.name, call)
+            # A plugin that takes rows waits on purpose, and the stop accounts for those rows.
+            if timer.active() and call.hook != "stop" and self._plugin.traits.terms.takes_rows:
+                log.info("plugin %s: stopping, so %s is cancelled", self.name, call)
+            else:
+                log.error("plugin %s: %s did not finish in time; cancelling it", self.name, call)
             # The result comes first, so that a hook which resists cancelling delays nothing.
             finish(HookResult(Outcome.TIMED_OUT))
             running.cancel()

@@ -259,7 +259,8 @@ def _outlasted_stop(history, call):
     for line in history.log:
         is_meant = line.member == call.member and f"plugin {call.plugin}:" in line.text
         is_then = call.began - MOMENT <= line.at <= call.ended + MOMENT
-        if is_meant and is_then and "did not finish in time" in line.text:
+        is_cancelled = "did not finish in time" in line.text or "stopping, so " in line.text
+        if is_meant and is_then and is_cancelled:
             return _fault(history, ["stop", "leave"], call.began, call.member)
     return ""
 

@@ -178,10 +178,7 @@ def _lines_of_alerts(alerts: Sequence[Alert], quote: Quote) -> list[str]:
     lines = []
     remedies = {""}
     for first, *others in alike.values():
-        state = "Outage" if first.is_outage else "Warning"
-        where = f" on {quote(names_of(first.members))}" if first.name == PROBLEM else ""
-        line = f"{state if first.ended is None else 'Ended'}{where}: "
-        line += _sentence(first.cause, quote)
+        line = f"{_heading(first, quote)}: {_sentence(first.cause, quote)}"
         output = first.details.get("output")
         if first.ended is None and output:
             line += f": {_sentence(output, quote, VALUE_MAX)}"
@@ -193,6 +190,16 @@ def _lines_of_alerts(alerts: Sequence[Alert], quote: Quote) -> list[str]:
             remedies.add(first.remedy)
         lines.append(line)
     return lines
+
+
+def _heading(alert: Alert, quote: Quote) -> str:
+    """Return the words before an alert's cause, such as `Warning on n2, n3`."""
+    where = f" on {quote(names_of(alert.members))}" if alert.name == PROBLEM else ""
+    if alert.ended is None:
+        return f"{'Outage' if alert.is_outage else 'Warning'}{where}"
+    # Members leave a shared alert without a post, so its end has only those that recovered last.
+    is_shared = where and "member" not in alert.labels
+    return f"Ended, last{where}" if is_shared else f"Ended{where}"
 
 
 def _likeness(alert: Alert) -> str:

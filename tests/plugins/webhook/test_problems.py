@@ -114,6 +114,25 @@ def test_a_chat_reads_cause_and_remedy_and_members_texts_stay_text(cluster, rece
     ]
 
 
+def test_the_end_of_a_shared_alert_does_not_read_as_that_of_one_member(cluster, receiver, table):
+    cluster.load("webhook", **table, format="slack")
+    ends = [cluster.load(Part, on=name).report(BACKUP) for name in ("n3", "n4")]
+    for end in ends:
+        cluster.run(END_DELAY + SOON)
+        end()
+    cluster.run(END_DELAY + SOON)
+    assert [sections(post) for post in receiver.posts()] == [
+        ["Outage on n3, n4: backup has failed. Remedy: run it"],
+        ["Ended, last on n4: backup has failed"],
+    ]
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_the_list_of_plugins_shows_once(cluster, table, once):
+    cluster.load("webhook", **table | {"once": once})
+    assert cluster.stats().once is once
+
+
 def test_a_template_with_a_problems_variable_posts_each_problem(cluster, receiver, table):
     cluster.load("webhook", **table, body='"$state $severity $kind/$subject on $name: $remedy"')
     part = cluster.load(Part, on="n4")

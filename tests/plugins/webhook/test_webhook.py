@@ -537,9 +537,9 @@ def test_a_durable_plugin_posts_unsent_events_after_a_restart(serf_cluster, rece
     cluster.simulation.pass_time(3)
     unsent = {post["id"] for post in receiver.posts()}
     assert len(unsent) == 1
-    with cluster.errors_allowed() as errors:
-        cluster.stop()
-    assert "user_event('deploy') did not finish in time" in str(errors[0])
+    cluster.stop()
+    assert "stopping, so user_event('deploy') is cancelled" in cluster.log
+    assert "did not finish in time" not in cluster.log
     receiver.posts()
     receiver.answer = (204, {})
     cluster.restart("n1")
