@@ -219,8 +219,14 @@ class _Parent:
             if kind == START:
                 self._take_request(number, memoryview(attached[0][2]).cast("i").tolist())
             else:
-                for script in self._scripts.values():
-                    script.is_cut_off |= script.number == number
+                self._cut_off(number)
+
+    def _cut_off(self, number: int) -> None:
+        for script in self._scripts.values():
+            if script.number == number:
+                script.is_cut_off = True
+                # If no signal reaches it, the daemon stops reading. It would hang at a full pipe.
+                _close_all(script.outputs)
 
     def _take_request(self, number: int, files: list[int]) -> None:
         streams, outputs, request = files[:3], files[3:5], files[5]

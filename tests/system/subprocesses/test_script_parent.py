@@ -393,3 +393,15 @@ def test_a_script_and_its_child_can_print_if_the_daemon_is_killed_at_once(host):
     until("the script has ended", lambda: exits_in(host.folder))
     assert exits_in(host.folder) == {"user": 0}
     until("so has its child", (host.folder / "done").exists)
+
+
+def test_a_script_that_cannot_be_killed_does_not_hang_at_a_full_pipe(host, monkeypatch):
+    def refuse(*_):  # as for a script that has become root by sudo
+        raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
+
+    monkeypatch.setattr("serfd.system.subprocesses.process.KILL_AFTER", 0.1)
+    monkeypatch.setattr(os, "killpg", refuse)
+    run = host.start(f"{WAITING}; exec seq 100000", timeout=1)
+    assert host.result(run).timed_out
+    host.let_go()
+    host.until(lambda: not host.program().is_running)
