@@ -43,9 +43,8 @@ def failed(op):
     return [row["name"] or row["event"] for row in rows if row["state"] == "failed"]
 
 
-@pytest.mark.parametrize("wait", [False, True])
-def test_only_an_event_with_a_directory_waits_behind_a_script(operate, install, ran, wait):
-    op = operate("script", handlers_dir=install("user:deploy"), wait=wait)
+def test_only_an_event_with_a_directory_waits_behind_a_script(operate, install, ran):
+    op = operate("script", handlers_dir=install("user:deploy"))
     op.send("v1")
     op.send("before", name="ping")
     install("user:ping")
@@ -56,8 +55,9 @@ def test_only_an_event_with_a_directory_waits_behind_a_script(operate, install, 
     assert (op.states()["after"], len(ran)) == ("handled", 2)
 
 
-def test_with_once_a_script_can_install_the_handler_for_a_waiting_event(operate, install, ran):
-    op = operate("script", handlers_dir=install("user:deploy"), once=True)
+@pytest.mark.parametrize("option", ["wait", "once"])
+def test_a_script_can_install_the_handler_for_a_waiting_event(operate, install, ran, option):
+    op = operate("script", handlers_dir=install("user:deploy"), **{option: True})
     op.send("v1")
     op.send("early", name="ping")
     install("user:ping")
