@@ -11,7 +11,7 @@ from serfd.agent.event_outcomes import OutcomeState
 from serfd.base.text import cut, escape_line
 from serfd.plugin_host.delivery.row import PastEvent, Row, past_of
 from serfd.plugin_host.delivery.table import ENDED_MAX, LATEST_MAX, RESULT_AGE_MAX, Table
-from serfd.plugin_host.durable.journal_file import Result, ResultSlot
+from serfd.plugin_host.durable.journal_file import Entries, Result, ResultSlot
 
 DETAIL_MAX = 200
 """The most characters of a stored result's detail."""
@@ -26,6 +26,7 @@ class ResultRows:
         self._era = era
         self._last_user_event = self._last_change = 0
         """The serial numbers of the last results."""
+        self._used: set[ResultSlot] = set()
 
     def load(self, results: Sequence[Result]) -> None:
         """Give the table the results of earlier daemons, which are sorted by their serials."""
@@ -38,6 +39,7 @@ class ResultRows:
                 self._last_user_event = result.serial
             else:
                 self._last_change = result.serial
+            self._used.add(_slot_of(result))
             age = max(0.0, table.date() - result.time)
             is_own = result.member == self._member and result.era == self._era
             if is_new and is_own and age < RESULT_AGE_MAX:
@@ -51,13 +53,19 @@ class ResultRows:
         past = past_of(row)
         if past.kind == "user":
             self._last_user_event = serial = self._last_user_event + 1
-            slot = ResultSlot(serial % ENDED_MAX)
         else:
             self._last_change = serial = self._last_change + 1
-            slot = ResultSlot(ENDED_MAX + serial % ENDED_MAX)
         detail = cut(escape_line(row.detail), DETAIL_MAX) if row.detail else ""
         ending = row.state.value, row.attempts, detail, row.by
-        return slot, Result(serial, self._member, self._era, *ending, *astuple(past))
+        result = Result(serial, self._member, self._era, *ending, *astuple(past))
+        slot = _slot_of(result)
+        self._used.add(slot)
+        return slot, result
+
+    def clear(self) -> Entries:
+        """Return the changes that remove all stored results."""
+        used, self._used = self._used, set()
+        return dict.fromkeys(used)
 
     def _row_of(self, result: Result, age: float) -> Row:
         past = PastEvent(*(getattr(result, name) for name in PastEvent.__struct_fields__))
@@ -68,3 +76,8 @@ class ResultRows:
         if row.state is OutcomeState.FAILED:
             row.error = result.detail
         return row
+
+
+def _slot_of(result: Result) -> ResultSlot:
+    first = 0 if result.kind == "user" else ENDED_MAX
+    return ResultSlot(first + result.serial % ENDED_MAX)

@@ -341,3 +341,15 @@ def test_results_do_not_count_after_a_run_that_may_have_stored_none(lone, client
     lone.send("v3")
     lone.cluster.restart("n1")
     assert client.look_up("deploy", "v3").result == "succeeded"
+
+
+@pytest.mark.parametrize("switches_back", [False, True])
+def test_results_do_not_count_after_a_table_has_stored_none(lone, client, switches_back):
+    lone.send("v1")
+    lone.cluster.reload("job", durable=False)
+    lone.send("v2")
+    if switches_back:
+        lone.cluster.reload("job", durable=True)
+    lone.cluster.restart("n1")
+    assert client.look_up("deploy", "v1").result != "succeeded"
+    assert lone.begun == ["v1", "v2"]
