@@ -122,6 +122,8 @@ class Admission:
                 self._table.unlist(row.event)
                 row.detail = ""
                 self._table.end(row, OutcomeState.NONE)
+        if left_over:
+            self._table.limit_failed()
         lost, self._lost_early = self._lost_early, 0
         if lost:
             self.put_lost(lost)

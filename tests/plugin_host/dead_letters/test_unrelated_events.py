@@ -6,7 +6,7 @@ from twisted.internet.task import deferLater
 from serfd.agent.last_run import Boot
 from serfd.plugin_host.delivery import table as tables
 from serfd.testing.virtual_machine import VirtualMachine
-from tests.plugin_host.dead_letters.operating import notes
+from tests.plugin_host.dead_letters.operating import failed, notes
 from tests.plugins.script.script_host import result
 
 pytestmark = pytest.mark.usefixtures("both_modes")
@@ -36,11 +36,6 @@ def install(tmp_path):
         return str(tmp_path / "d")
 
     return install
-
-
-def failed(op):
-    rows = op.listing()["Deliveries"]
-    return [row["name"] or row["event"] for row in rows if row["state"] == "failed"]
 
 
 def test_only_an_event_with_a_directory_waits_behind_a_script(operate, install, ran):
