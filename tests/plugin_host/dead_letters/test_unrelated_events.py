@@ -114,17 +114,21 @@ def test_a_failing_query_pushes_out_no_failed_event(operate, monkeypatch, status
     assert failed(op) == ["deploy", "up", "up", "up"]
 
 
-def test_a_skip_in_a_removed_table_holds_when_the_table_returns(operate, ran):
-    table = {"handlers": ["user:deploy=deploy"]}
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("skipped", ["v2", "all"])
+def test_a_skip_in_a_removed_table_holds_when_the_table_returns(operate, ran, restarts, skipped):
+    table = {"handlers": ["user:deploy=deploy", "user:deploy=audit"]}
     op = operate("script", **table)
     op.send("v1", "v2")
     op.cluster.unload("script")
-    reply = op.skip("v2", wait=300)
+    op.wait(300)
+    reply = op.skip(skipped)  # v1 has not had its audit, so `all` may include it
+    if restarts:
+        op.cluster.restart("n1")
     op.cluster.load("script", **table)
-    assert (failed(op), op.states()["v2"]) == ([], "skipped")
-    assert reply["Warnings"] == ["a restart may undo the skip: a reload has removed the plugin"]
-    op.cluster.restart("n1")
-    assert failed(op) == []
+    rows = [row for row in op.listing()["Deliveries"] if row.get("id") in reply["Done"]]
+    assert {row["state"] for row in rows} == {"skipped"}
+    assert (len(rows), reply["Warnings"]) == (len(reply["Done"]), [])
 
 
 def test_a_full_queue_logs_no_secret(operate, ran):
