@@ -11,7 +11,7 @@ import sys
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from pathlib import Path
+from importlib.machinery import SourceFileLoader
 from typing import Any, NamedTuple, Protocol
 lazy import tempfile
 
@@ -34,9 +34,11 @@ upgraded under the daemon."""
 
 def _read_program() -> bytes:
     """Return what `_STARTER` reads."""
-    spec: Any = parent_program.__spec__
-    code = marshal.dumps(spec.loader.get_code(spec.name))
-    return marshal.dumps((sys.version, code, Path(parent_program.__file__).read_bytes()))
+    name = parent_program.__name__
+    # Not the module's own loader, which is pytest's in a user's test and cannot return code.
+    loader = SourceFileLoader(name, parent_program.__file__)
+    code = marshal.dumps(loader.get_code(name))
+    return marshal.dumps((sys.version, code, loader.get_data(loader.path)))
 
 
 _PROGRAM = _read_program()
