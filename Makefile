@@ -8,7 +8,7 @@ CHECK_PYTHON = "$(PYTHON)" -c 'import sys; sys.exit(sys.version_info < (3, 15))'
 	'If you have it, specify its path: make PYTHON=...' >&2; exit 1; }
 BIN := .venv/bin
 # The latest release.
-RELEASE ?= d74c8275
+RELEASE ?= bf739884
 SPHINX = PYTHONPATH=. $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site \
 	--doctree-dir build/doctrees
 

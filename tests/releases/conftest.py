@@ -7,7 +7,7 @@ SAMPLES = {number: f"0.{number}.0" for number in range(1, 15)}
 SAMPLES |= {15: "0.16.0", 16: "0.17.0", 17: "0.18.0"}
 """For each format of the stored files, the release whose files stand for it.
 
-Format 16 is what 0.17.0 stores, as it was released: commit d74c8275."""
+Format 17 is what 0.18.0 stores, as it was released: commit bf739884."""
 NEWEST = max(SAMPLES)
 
 

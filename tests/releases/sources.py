@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).absolute().parents[2]
-LAST = "0.17.0"
+LAST = "0.18.0"
 """The version of the last release."""
-LAST_COMMIT = "d74c8275"
+LAST_COMMIT = "bf739884"
 
 
 def last_release_in(folder):
