@@ -20,6 +20,7 @@ from typing import Any, Final
 from msgspec import structs
 
 from serfd.agent.agent import Agent
+from serfd.base import replaced_files
 from serfd.base.errors import ConfigError, InvalidTable, SerfdError, UnavailableError
 from serfd.base.package_files import bundled_plugins
 from serfd.config.files import locate
@@ -287,9 +288,8 @@ class Loader:
         # later applies the plugin's own table.
         resyncs = self.config.resync_members
         if isinstance(found, PluginFile) and found.is_bundled:
-            read = partial(declared_traits, found.path, table)
-            traits = run_plugin_code(read, f"plugin {name!r} cannot be imported", found)
-            found = structs.replace(found, traits=traits)
+            found = self._with_traits(found, table)
+            traits = found.traits
             options = options._replace(
                 once=traits.needs_once,
                 resync_members=False if resyncs is False and traits.takes_resync else None,
@@ -306,6 +306,18 @@ class Loader:
                 "resync_members",
             )
         return await self._check_found(found, table, options)
+
+    def _with_traits(self, bundled: PluginFile, table: Mapping[str, Any]) -> Found:
+        """Add what a bundled plugin declares; after an upgrade, return the version that runs."""
+        held = self._held_by_name.get(bundled.name)
+        if held is not None and replaced_files.are_replaced():
+            is_unchanged = held.found.source == bundled.source and held.table == table
+            if is_unchanged:
+                return held.found
+        _refuse_other_version(bundled)
+        read = partial(declared_traits, bundled.path, table)
+        traits = run_plugin_code(read, f"plugin {bundled.name!r} cannot be imported", bundled)
+        return structs.replace(bundled, traits=traits)
 
     async def _read[T](self, read: Callable[[], T]) -> T:
         # A plugin's folder may have a virtual environment, with tens of thousands of files.
@@ -387,6 +399,7 @@ class Loader:
     ) -> Prepared | Child:
         if options.own_process:
             return await self._prepare_child(found, table, options)
+        _refuse_other_version(found)
         module = found.module_name
         if module and loaded_module(module) is None:
             self._cleanups_on_failure[found.name].callback(forget_module, module)
@@ -435,6 +448,12 @@ class Loader:
             return await build_in(checked, agent, blocking=self._blocking)
         with _naming_outdated_package(checked.found):
             return build(checked, agent)
+
+
+def _refuse_other_version(found: Found) -> None:
+    """Raise ConfigError for a bundled plugin whose files no longer belong to this daemon."""
+    if found.is_bundled and replaced_files.are_replaced():
+        raise ConfigError(f"plugin {found.name!r}: {replaced_files.RESTART}")
 
 
 @contextmanager

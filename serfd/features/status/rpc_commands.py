@@ -9,6 +9,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from serfd.agent.reminder import Reminder
+from serfd.base import replaced_files
 from serfd.base.errors import CommandError
 from serfd.base.problems import Diagnosis
 from serfd.base.text import shown
@@ -106,6 +107,8 @@ async def problems(
 ) -> Body:
     """List what is wrong with this node now, and what is in maintenance there."""
     file_notes = await changed_files.notes()
+    if replaced_files.are_replaced():
+        file_notes.append(Reminder(replaced_files.RESTART))
     agent = session.agent
     maintenance = dict(registry.maintenance())
     # If the whole node ("") is in maintenance, name the resources that stay on it all the same.

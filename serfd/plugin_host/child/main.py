@@ -19,6 +19,7 @@ from typing import Any
 
 from twisted.python.failure import Failure
 
+from serfd.base import replaced_files
 from serfd.plugin_host.child import template
 from serfd.plugin_host.child.output import ChildOutput
 from serfd.plugin_host.child.process import STACK_SIGNAL
@@ -42,6 +43,7 @@ _READ_SIZE = 1 << 16
 def main() -> None:
     """Serve the daemon, on the descriptors that `ChildProcess` names."""
     hide_bytes_warnings()
+    replaced_files.hold_code()
     if sys.argv[-3] == "template":
         import_module("serfd.hooks")  # every plugin imports it
         gc.freeze()  # a collection in a fork would copy the shared pages

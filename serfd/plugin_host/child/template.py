@@ -22,6 +22,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import ClassVar, Self
 
+from serfd.base import replaced_files
 from serfd.system.subprocesses.command_line import write_command_line
 from serfd.system.subprocesses.own_files import keep_from_forks
 from serfd.system.subprocesses.process import inherited_environment
@@ -46,6 +47,8 @@ _GET_SUBREAPER = 37
 
 def start_fresh(role: str, name: str, files: Sequence[int]) -> subprocess.Popen[bytes]:
     """Start the child's program in a new interpreter and session, with `files`. Raises OSError."""
+    if replaced_files.are_replaced():  # another version would not understand this daemon
+        raise OSError(replaced_files.RESTART)
     return subprocess.Popen(
         _command(role, name, files),
         env=inherited_environment() | {"SERFD_PATH": os.pathsep.join(sys.path)},
