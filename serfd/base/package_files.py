@@ -5,6 +5,9 @@ import os
 import serfd
 
 _PACKAGE = os.path.dirname(os.path.abspath(serfd.__file__))
+_SERFD = "/usr/bin/serfd"
+_SERFCTL = "/usr/bin/serfctl"
+"""The paths of the two programs in the units' sources."""
 
 
 def bundled_plugins() -> str:
@@ -17,17 +20,20 @@ def example_config() -> str:
     return _text(_either("packaged/serfd.toml", "conf/serfd.toml"))
 
 
-def unit(program: str) -> str:
-    """The text of a unit for systemd that starts `program`, an absolute path."""
-    text = _text(_either("packaged/serfd.service", "packaging/systemd/serfd.service"))
-    return text.replace("/usr/bin/serfd", _as_word(program))
+def units(program: str) -> dict[str, str]:
+    """The texts of systemd's units by their names, for the program serfd at an absolute path."""
+    # pipx and others link to the programs from elsewhere, perhaps only to this one.
+    serfctl = os.path.join(os.path.dirname(os.path.realpath(program)), "serfctl")
+    # serfd's own unit comes last, so that those which it names are installed before it.
+    return {
+        "serfd-tmp.service": _unit("serfd-tmp.service"),
+        "serfd-drain.service": _unit("serfd-drain.service").replace(_SERFCTL, _as_word(serfctl)),
+        "serfd.service": _unit("serfd.service").replace(_SERFD, _as_word(program)),
+    }
 
 
-def drain_unit(serfctl: str) -> str:
-    """The text of the unit that drains the machine with `serfctl`, an absolute path."""
-    name = "serfd-drain.service"
-    text = _text(_either(f"packaged/{name}", f"packaging/systemd/{name}"))
-    return text.replace("/usr/bin/serfctl", _as_word(serfctl))
+def _unit(name: str) -> str:
+    return _text(os.path.join(_either("packaged/systemd", "packaging/systemd"), name))
 
 
 def _as_word(path: str) -> str:

@@ -9,7 +9,7 @@ For a reload, systemd's unit runs `serfd --check`, and then sends SIGHUP. If the
 credentials, `delegated_check.py` asks `check_server.py` to run the check as a child of the daemon,
 which alone sees them. `serfd/plugin_host/loading/plugin_folders.py` tells whether a plugin's folder
 has changed. `PluginHost` replaces the plugins, and `serfd/plugin_host/reload_report.py` describes
-the result.
+the result. Before the Debian package restarts serfd, it runs `upgrade_check.py`.
 
 Words:
 

@@ -7,6 +7,8 @@ the check also covers settings that only a start applies, and a refused reload m
 
 A check that crashes, or that systemd kills after its timeout, can tell nothing. So the check has a
 child process, which does nothing but wait for its end, and tells the daemon in its place.
+
+`upgrade_check` tells the daemon in the same way why the Debian package has not restarted it.
 """
 
 import atexit
@@ -24,6 +26,10 @@ _NO_VERDICT = "serfd --check has crashed or timed out; the unit's journal has th
 _dismissals: list[Callable[[], object]] = []
 """The functions that tell the watching child to end silently. After a check that lets the reload go
 on, they are called only when the process exits."""
+
+
+class FailedCheck(ConfigError):
+    """In the daemon: another process has checked the configuration, and has refused it."""
 
 
 def run(check: Callable[[], int]) -> int:
@@ -67,13 +73,13 @@ def tell_daemon(why: str) -> None:
 
 
 def raise_if_told() -> None:
-    """Raise ConfigError with the reason that `tell_daemon` has left, once."""
+    """Raise FailedCheck with the reason that `tell_daemon` has left, once."""
     path = runtime_file(_FILE)
     if path is not None:
         with suppress(OSError):  # usually there is no such file
             why = path.read_text(encoding="utf-8", errors="replace")
             path.unlink()
-            raise ConfigError(why)
+            raise FailedCheck(why)
 
 
 def daemon_pid() -> int | None:

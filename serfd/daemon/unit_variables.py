@@ -48,7 +48,7 @@ def variables_for(files: Sequence[str]) -> Callable[[str], str | None]:
         # There is a pid only in the check of `systemctl reload`: that of the running daemon.
         pid = daemon_pid()
         if pid is not None:
-            return _variables_of_process(pid).get(name)
+            return variables_of_process(pid).get(name)
         # A command in a shell that reads the unit's configuration falls back on its variables.
         if name not in os.environ and stands_in_for_unit(files):
             return of_unit().get(name)
@@ -62,7 +62,7 @@ def name_changed_variables(files: Sequence[str]) -> None:
     pid = daemon_pid()
     if pid is None:
         return
-    of_daemon = _variables_of_process(pid)
+    of_daemon = variables_of_process(pid)
     named = {text.removesuffix("?") for text in texts_in(as_written(files).merged.get(FROM_ENV))}
     # A variable that only the daemon has may be from a script that starts it.
     for name, value in os.environ.items():
@@ -79,7 +79,7 @@ def ask_systemd(*command: str) -> str:
     return os.fsdecode(ended.stdout)
 
 
-def _variables_of_process(pid: int) -> dict[str, str]:
+def variables_of_process(pid: int) -> dict[str, str]:
     """Return the variables with which a process has started; this one's if that is private."""
     try:
         content = Path(f"/proc/{pid}/environ").read_bytes()

@@ -27,18 +27,20 @@ def wheel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_all_files_are_found_in_a_source_checkout() -> None:
     assert (Path(package_files.bundled_plugins()) / "script" / "__init__.py").is_file()
     assert package_files.example_config() == (ROOT / "conf" / "serfd.toml").read_text()
-    assert "ExecStart=/opt/bin/serfd " in package_files.unit("/opt/bin/serfd")
+    assert "ExecStart=/opt/bin/serfd " in package_files.units("/opt/bin/serfd")["serfd.service"]
 
 
 def test_the_unit_escapes_the_path_of_the_program():
-    assert 'ExecStart="/opt/my env/100%%/serfd" --' in package_files.unit("/opt/my env/100%/serfd")
+    unit = package_files.units("/opt/my env/100%/serfd")["serfd.service"]
+    assert 'ExecStart="/opt/my env/100%%/serfd" --' in unit
 
 
 def test_all_files_are_found_in_an_installed_wheel(wheel: Path) -> None:
     assert package_files.bundled_plugins() == str(wheel / "bundled_plugins")
     assert package_files.example_config() == (ROOT / "conf" / "serfd.toml").read_text()
-    assert "[Service]" in package_files.unit("/usr/bin/serfd")
-    assert '    "/my env/serfctl" maint -enable' in package_files.drain_unit("/my env/serfctl")
+    units = package_files.units("/my env/serfd")
+    assert units.keys() == {path.name for path in (ROOT / "packaging/systemd").iterdir()}
+    assert '    "/my env/serfctl" maint -enable' in units["serfd-drain.service"]
     assert (wheel / "packaged/templates/haproxy.cfg.j2").is_file()
     for path in wheel.rglob("*"):
         assert path.exists(), f"pyproject.toml includes {path.name}, which does not exist"

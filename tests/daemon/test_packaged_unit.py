@@ -13,7 +13,7 @@ from serfd.system.permissions.machine import Machine
 
 IN_A_SMALL_HOST = """
 from serfd.daemon import main, packaged_unit as unit
-unit._CONFIG_DIR, unit._SYSTEMD_DIR, unit.STATE_DIR = "etc", "systemd", "state"
+unit.CONFIG_DIR, unit._SYSTEMD_DIR, unit.STATE_DIR = "etc", "systemd", "state"
 raise SystemExit(main.main())
 """
 DURABLE = 'bind = "127.0.0.1"\nplugins.script = { durable = true, wait = true }'

@@ -25,7 +25,7 @@ def site(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     for name in ("MAINPID", "ROLE", "ZONE"):
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setattr(packaged_unit, "_CONFIG_DIR", str(tmp_path))
+    monkeypatch.setattr(packaged_unit, "CONFIG_DIR", str(tmp_path))
     monkeypatch.setattr(packaged_unit, "_SYSTEMD_DIR", str(tmp_path))
     return tmp_path / "site"
 
@@ -88,7 +88,7 @@ def test_the_check_of_a_reload_names_the_changed_variables_of_from_env(
     for name, value in {"SAME": "1", "CHANGED": "2", "NEW": "2", "EMPTY": "", "OTHER": "2"}.items():
         monkeypatch.setenv(name, value)
     monkeypatch.setattr(unit_variables, "daemon_pid", lambda: 1)
-    monkeypatch.setattr(unit_variables, "_variables_of_process", lambda pid: of_daemon)
+    monkeypatch.setattr(unit_variables, "variables_of_process", lambda pid: of_daemon)
     unit_variables.name_changed_variables([str(tmp_path)])
     assert capsys.readouterr().err.splitlines() == [
         "serfd: the variable CHANGED has changed: needs a restart",

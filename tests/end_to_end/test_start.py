@@ -481,3 +481,19 @@ def test_a_check_beside_a_running_daemon_is_not_taken_for_a_second_one(agents, t
     checked = run(SERFD, "--check", "--config=n1.toml", cwd=tmp_path)
     assert checked.returncode == 0, checked.stderr
     assert "another daemon" not in checked.stdout + checked.stderr + agent.log()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to hide /proc")
+def test_a_start_without_proc_names_the_cause():
+    hide = [
+        "unshare",
+        "--mount",
+        "--net",
+        "sh",
+        "-c",
+        'mount -t tmpfs none /proc && exec "$@"',
+        "sh",
+    ]
+    done = run(*hide, SERFD, "--bind=127.0.0.1")
+    assert done.returncode == 2
+    assert done.stderr.startswith("serfd: /proc is not mounted")

@@ -42,9 +42,12 @@ rm -rf /var/lib/serfd
 """
 
 
-def installation() -> tuple[str, str]:
-    """Return the page's commands: those that install files, and those that start the service."""
-    text = (SOURCE / "docs/start/install.md").read_text(encoding="utf-8")
+def installation(page: str = "") -> tuple[str, str]:
+    """Return the page's commands: those that install files, and those that start the service.
+
+    `page` is the text of another release's page.
+    """
+    text = page or (SOURCE / "docs/start/install.md").read_text(encoding="utf-8")
     text = text.partition("## With pip")[2]
     with_pip, as_a_service, *_ = re.findall(r"^```sh\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
     files, first, rest = (with_pip + as_a_service).partition("systemctl ")

@@ -12,7 +12,7 @@ from tests.releases.sources import LAST, LAST_COMMIT
 from tests.systemd.conftest import installation
 from tests.systemd.guides import OFFLINE
 from tests.systemd.machines import BOOT_LIMIT, PROGRAMS, SOURCE, Machine, booted
-from tests.systemd.units import add_units, documented
+from tests.systemd.units import add_units, documented, keeps_temporary_files, quoted
 
 pytestmark = pytest.mark.interop(*PROGRAMS)
 
@@ -101,7 +101,8 @@ def test_an_installation_with_pip_is_upgraded_and_can_go_back(can_boot, tmp_path
     greeting(FILES / "wheels", "1", "hello")
     archive = ["git", "archive", "--output", FILES / "source.tar", LAST_COMMIT]
     subprocess.run(archive, cwd=SOURCE, check=True)
-    files, start = installation()
+    page = ["git", "show", f"{LAST_COMMIT}:docs/start/install.md"]
+    files, start = installation(subprocess.check_output(page, cwd=SOURCE, text=True))
     add_plugin = f"/opt/serfd/bin/pip install --no-index {PLUGIN}"
     with booted(tmp_path, SOURCES + files + add_plugin, count=1) as [one]:
         one.configure(IN_USE)
@@ -111,4 +112,12 @@ def test_an_installation_with_pip_is_upgraded_and_can_go_back(can_boot, tmp_path
 
         in_place = documented("upgrading.md", "sh", "/opt/serfd/bin/pip")
         replace_the_daemon(one, f"{OFFLINE}cd /srv/this\n{in_place}", __version__)
-        replace_the_daemon(one, f"{OFFLINE}cd /srv/last\n{in_place}", LAST)
+        keeps_temporary_files(one, "systemctl restart serfd")
+        back = in_place.replace(quoted("upgrading.md", "serfd --install-units &&"), "")
+        replace_the_daemon(one, f"{OFFLINE}cd /srv/last\n{back}", LAST)
+
+        # A script that runs during the upgrade from the last release's unit keeps its files too.
+        one.run("systemctl stop serfd serfd-tmp; rm /etc/systemd/system/serfd-tmp.service")
+        one.run("serfd --print-unit > /etc/systemd/system/serfd.service")
+        one.run("systemctl daemon-reload; systemctl start serfd")
+        keeps_temporary_files(one, f"{OFFLINE}cd /srv/this\n{in_place}")

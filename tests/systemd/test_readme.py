@@ -128,7 +128,6 @@ def test_a_newcomer_gets_from_the_clone_to_a_service_and_can_remove_it(machine: 
 
 @pytest.mark.skipif("SERFD_DEB" not in os.environ, reason="needs the package: make test-deb")
 def test_the_package_takes_over_the_configuration_and_the_data(machine: Machine) -> None:
-    machine.run("serfd --print-drain-unit > /etc/systemd/system/serfd-drain.service")
     machine.run("systemctl enable --now serfd-drain; serfctl maint -enable")
     machine.run(installing("systemctl disable"))
     machine.run(f"cd /srv; {installing('apt install')}", limit=BOOT_LIMIT)

@@ -210,7 +210,7 @@ def test_the_printed_command_names_no_seed_twice(run, tmp_path):
 def test_a_variable_that_the_shell_lacks_comes_from_the_unit(run, tmp_path, monkeypatch):
     for name in "MAINPID", "STATE":
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setattr(packaged_unit, "_CONFIG_DIR", str(tmp_path))
+    monkeypatch.setattr(packaged_unit, "CONFIG_DIR", str(tmp_path))
     monkeypatch.setattr(packaged_unit, "_SYSTEMD_DIR", str(tmp_path))
     monkeypatch.setattr(unit_variables, "_SHOW", ("echo", f"Environment=STATE={tmp_path}/var"))
     (tmp_path / "a.toml").write_text('from_env.state_dir = "STATE"')
