@@ -100,3 +100,10 @@ types: .venv/dev
 	@echo 'Installing the development tools into .venv. This can take a few minutes.'
 	@$(BIN)/pip install --quiet --editable '.[dev]'
 	@touch $@
+
+# What `make test-installed` needs to build and install serfd without a network.
+.venv/wheels: .venv/run
+	@rm -rf $@.part
+	@$(BIN)/pip wheel --quiet --wheel-dir $@.part . hatchling pytest
+	@rm $@.part/serfd-*.whl
+	@rm -rf $@ && mv $@.part $@

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.end_to_end.hosts import Host
 from tests.end_to_end.pages import DOCS, Reader, blocks
 from tests.end_to_end.processes import BIN
 from tests.end_to_end.shell import Shell
@@ -20,17 +21,22 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
         yield reader
 
 
-def test_the_plugin_logs_a_leave_a_join_and_a_failure(reader: Reader, tmp_path: Path) -> None:
+def follow_the_readme(environment: Path, host: Host, tmp_path: Path) -> None:
+    """Run the README's cluster with the serfd of a virtual environment."""
     make, *steps = takewhile(lambda it: "As root" not in it.before, blocks("../README.md"))
     # What `make run` leaves behind.
     assert make.text.startswith("make run ")
-    (tmp_path / ".venv").symlink_to(BIN.parent)
-    with closing(Shell([*reader.host.prefix, f"--wd={tmp_path}"], tmp_path / "screen")) as shell:
+    (tmp_path / ".venv").symlink_to(environment)
+    with closing(Shell([*host.prefix, f"--wd={tmp_path}"], tmp_path / "screen")) as shell:
         for step in steps:
             shell.follow(step)
         assert "hello: failed: web3 at 127.0.0.1:7948" in (tmp_path / "web1.log").read_text()
         assert "the handler" not in (tmp_path / "web1.log").read_text()
         assert shell.type("jobs -r") == ""
+
+
+def test_the_plugin_logs_a_leave_a_join_and_a_failure(reader: Reader, tmp_path: Path) -> None:
+    follow_the_readme(BIN.parent, reader.host, tmp_path)
 
 
 def test_a_configuration_can_be_checked_used_and_reloaded(reader: Reader) -> None:
