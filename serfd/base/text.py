@@ -119,7 +119,8 @@ def _escaped(char: str) -> str:
     # A byte that was not UTF-8 arrives as a lone surrogate that holds the byte.
     if "\udc80" <= char <= "\udcff":
         return f"\\x{ord(char) - 0xDC00:02x}"
-    return char.encode("unicode_escape").decode()
+    # Not with the codec `unicode_escape`, whose module an upgrade of Python may have taken away.
+    return ascii(char)[1:-1]
 
 
 def _encode_rest(error: UnicodeError) -> tuple[bytes, int]:
