@@ -2,11 +2,10 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from datetime import UTC, datetime
+from datetime import datetime
 from hashlib import sha256
 from pathlib import Path
 from typing import Annotated
-from zoneinfo import ZoneInfo
 
 from msgspec import structs
 
@@ -24,6 +23,7 @@ from serfd.hooks import (
 )
 
 from .messages import Refused
+from .time_zones import time_zone
 
 DRAIN_TIME_MAX = 86_400
 """Seconds that each of the waits of a job with `drain` may have."""
@@ -222,12 +222,7 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             from cronsim import CronSim, CronSimError
         except ImportError as error:
             raise ValueError(f"cron: {error}; {install_command('cronsim')}") from None
-        try:
-            # UTC works without the package tzdata, which small images lack.
-            zone = UTC if self.timezone == "UTC" else ZoneInfo(self.timezone)
-        except LookupError, OSError, ValueError:
-            unknown = f"there is no time zone {self.timezone!r} on this machine"
-            raise ValueError(f"timezone: {unknown}") from None
+        zone = time_zone(self.timezone)
         entry = _NICKNAMES.get(self.cron.strip().lower(), self.cron)
         try:
             times = CronSim(entry, datetime.fromtimestamp(after, zone))
