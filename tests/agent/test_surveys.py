@@ -19,8 +19,8 @@ class Ask(LongQuestion, frozen=True):
     size: int = LONG
 
 
-class EarlierTopic(LongTopic):
-    """Answers as 0.17.0 does: each long answer pushes out the 16th before it."""
+class ForgetfulTopic(LongTopic):
+    """Forgets as a busy member does: each long answer pushes out the 16th before it."""
 
     def _listen(self):
         self._being_read = BoundedMap(16)
@@ -67,7 +67,7 @@ class Members:
         return self.answerer._part_for("n2", Ask(serial, offset, size))
 
 
-@pytest.mark.parametrize("kind", [LongTopic, EarlierTopic])
+@pytest.mark.parametrize("kind", [LongTopic, ForgetfulTopic])
 def test_forty_clients_of_one_member_cost_forty_replies_and_no_timeout(serf_cluster, kind):
     members = Members(serf_cluster(2), 2, kind)
     answers, seconds = members.finish(members.begin([LONG] * 40))
@@ -87,15 +87,15 @@ def test_the_clients_of_five_members_cost_no_timeout(serf_cluster):
 
 
 @pytest.mark.parametrize("sizes", [[LONG] * 8, [1, LONG] * 8])
-def test_an_answer_that_the_last_release_has_dropped_is_fetched_again(serf_cluster, sizes):
-    members = Members(serf_cluster(6), 6, EarlierTopic)
+def test_an_answer_that_a_member_has_dropped_is_fetched_again(serf_cluster, sizes):
+    members = Members(serf_cluster(6), 6, ForgetfulTopic)
     answers, _ = members.finish(members.begin(sizes))
     assert answers == [bytes(size) for size in sizes for _ in members.askers]
     assert members.replies > len(answers)
 
 
 def test_the_parts_of_two_answers_are_not_mixed(serf_cluster):
-    class Replacing(EarlierTopic):
+    class Replacing(ForgetfulTopic):
         def _part_for(self, member, question):
             part = super()._part_for(member, question)
             if members.replies == 1:  # as for a copy of the question, after a drop

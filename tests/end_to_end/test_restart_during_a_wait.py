@@ -187,9 +187,7 @@ def test_a_member_that_was_down_at_the_send_is_no_success_once_it_is_forgotten(a
         assert result_of(client)[0] == 3
 
 
-def test_a_daemon_that_has_not_identified_the_event_is_not_asked_again(
-    agents, start_release, tmp_path
-):
+def test_the_wait_outlasts_a_restart_of_the_last_release(agents, start_release, tmp_path):
     first = start_release("n1", config=HANDLER)
     second = agents.start("serfd", "n2", config=HANDLER)
     second.join(first)
@@ -202,4 +200,4 @@ def test_a_daemon_that_has_not_identified_the_event_is_not_asked_again(
         serfctl(second, "event upgrade v2")
         finish(first)
         first.restart()
-        assert result_of(client) == (2, "Not finished: the agent has stopped reporting")
+        assert result_of(client) == (1, "Failed: 1 failed, 1 handled")

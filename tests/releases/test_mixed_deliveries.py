@@ -113,9 +113,7 @@ def test_a_failing_page_beside_an_older_member_can_be_skipped_and_harms_no_rollb
         assert "ERR" not in each.log().removeprefix(earlier_log)
 
 
-def test_what_an_older_member_cannot_tell_of_the_past_does_not_pass_for_complete(
-    agents, start_release, tmp_path
-):
+def test_each_release_tells_the_other_what_has_finished(agents, start_release, tmp_path):
     config = configuration(tmp_path)
     old = start_release("n1", config=config)
     new = agents.start("serfd", "n2", config=config)
@@ -125,18 +123,23 @@ def test_what_an_older_member_cannot_tell_of_the_past_does_not_pass_for_complete
     for event in "deploy v1", "-node n2 deploy v2":
         assert serfctl(new, f"event -wait {event}").returncode == 0
 
-    listing = json.loads(serfctl(new, "deliveries -json -all -since 1h").stdout)
-    listed = [(row["member"], row["state"]) for row in listing["deliveries"]]
-    assert listed == [("n1", "failed"), ("n2", "handled"), ("n2", "handled"), ("n2", "failed")]
-    assert "n1: finished events are missing, because that release" in " ".join(listing["notes"])
-    assert "ignores -since" in serfctl(old, "deliveries -since 1h").stdout
+    for asker in old, new:
+        listing = json.loads(serfctl(asker, "deliveries -json -all -since 1h").stdout)
+        listed = [(row["member"], row["state"]) for row in listing["deliveries"]]
+        assert listed == [
+            ("n1", "handled"),
+            ("n1", "failed"),
+            ("n2", "handled"),
+            ("n2", "handled"),
+            ("n2", "failed"),
+        ]
 
-    def superseded():
-        return json.loads(serfctl(new, "outcome -json deploy v1").stdout)["superseded"]
+    def superseded(asker):
+        return json.loads(serfctl(asker, "outcome -json deploy v1").stdout)["superseded"]
 
-    assert superseded() == ["n2"]
+    assert superseded(old) == superseded(new) == ["n2"]
     assert serfctl(new, "event -wait deploy v3").returncode == 0
-    assert superseded() == ["n1", "n2"]
+    assert superseded(old) == superseded(new) == ["n1", "n2"]
     assert re.findall("State: +(.*)", status_of(old)) == ["healthy"]
 
 

@@ -174,7 +174,7 @@ def _seconds_since(nanoseconds: int) -> float:
 
 
 def _echo(nanoseconds: int) -> dict[str, object]:
-    """Return the field which shows that `Since` was heeded; 0.17.0 ignores it."""
+    """Return the field without which the serfctl of 0.18.0 says that `Since` was ignored."""
     return {"Since": nanoseconds} if nanoseconds else {}
 
 

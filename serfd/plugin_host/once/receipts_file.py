@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated
 
-from msgspec import UNSET, Meta, Struct, UnsetType
+from msgspec import Meta, Struct
 from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.agent import Agent
@@ -56,8 +56,7 @@ class StoredReceipts(Struct, frozen=True):
 
     It also stays false if the daemon stops before `AbsentMembers` has reported those that did not
     return after a power cut, so that the next daemon reports them."""
-    absences: list[StoredAbsence] | UnsetType = UNSET
-    """Left out if there are none, because an earlier release warns of the key after a rollback."""
+    absences: list[StoredAbsence] = []
 
 
 class ReceiptsFile:
@@ -82,7 +81,7 @@ class ReceiptsFile:
         self._timer.set(0.0)  # record at once that a daemon is running
         self._absences: BoundedMap[str, int] = BoundedMap(MISSING_MAX)
         """By member, the number of the call that has reported it, or `NO_CALL` before that."""
-        for absence in stored.absences or ():
+        for absence in stored.absences:
             name = absence.name.decode(errors="surrogateescape")
             self._absences[name] = absence.call
             # Without a digest it is no receipt for other members, which may see a later failure.
@@ -152,4 +151,4 @@ class ReceiptsFile:
         absences = [
             StoredAbsence(as_bytes(name), call) for name, call in self._absences.items() if call
         ]
-        return StoredReceipts(rows, self._is_complete, absences or UNSET)
+        return StoredReceipts(rows, self._is_complete, absences)

@@ -31,8 +31,6 @@ class Offer(NamedTuple):
 
     flapping_ms: int
     """If not 0, the receiver fails too often, and the sender refuses it for this long."""
-    can_reserve: bool = False
-    """Unused. 0.17.0 sends it, and an unknown key would be listed as a problem."""
     zone: str = ""
     """The sender's failure domain, if it has one."""
 
@@ -75,7 +73,6 @@ _FORMS: tuple[Form[Any], ...] = (
         "offer",
         Offer,
         Field("Flapping", u32),
-        Field("CanReserve", boolean, IfEmpty.OMITTED),
         Field("Zone", string, IfEmpty.OMITTED),
         repeats=True,
     ),

@@ -53,10 +53,9 @@ def test_the_table_says_that_nothing_has_run_and_why_a_payload_is_missing(delive
     ]
 
 
-def test_a_note_says_so_if_the_agent_has_ignored_since(deliveries):
+def test_the_json_does_not_repeat_the_period(deliveries):
     heeded = deliveries(LISTED | {"Since": 10**9}, "-since=1s", "-format=json")[1]
     assert json.loads(heeded) == {"deliveries": LISTED["Deliveries"], "notes": LISTED["Notes"]}
-    assert deliveries(LISTED, "-since=1s")[1].endswith("release ignores -since\n")
 
 
 @pytest.mark.parametrize("words", ["-since 0s", "-since -1h", "-since 1h -retry a1 job"])

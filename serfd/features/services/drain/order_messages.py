@@ -57,5 +57,3 @@ class Reply(Struct, frozen=True, omit_defaults=True):
     error: str = ""
     code: str = ""
     """The type of the error: one of the codes in `ERROR_CODES`, or empty."""
-    knows_until_gone: bool = False
-    """Unused. 0.17.0 sends it with a ticket, and an unknown key would be listed as a problem."""

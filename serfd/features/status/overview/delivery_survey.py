@@ -27,7 +27,6 @@ FINISHED_SIZE_MAX = 128 << 10
 
 _MORE = "more events; run serfctl deliveries PLUGIN there"
 _EARLIER = "only the newest finished events are listed; run serfctl deliveries -since there"
-_NO_FINISHED = "finished events are missing, because that release cannot list them"
 
 
 class _ListingAsk(LongQuestion, frozen=True):
@@ -93,20 +92,16 @@ class DeliverySurvey:
     async def _ask(
         self, members: Sequence[str], plugin: str, since: float
     ) -> dict[str, _Period | NoAnswer]:
-        answers: dict[str, _Period | NoAnswer] = {}
         if since:
             # Each member gets its share, so that a busy one hides no other's events.
             share = ALL_LISTED_MAX // len(members)
             question = _PeriodAsk(plugin=plugin, since=since, finished_max=share)
-            answers = await self._periods.survey(members, question)
-            members = [member for member in members if answers[member] is NoAnswer.ABSENT]
+            return await self._periods.survey(members, question)
         listings = await self._listings.survey(members, _ListingAsk(plugin=plugin))
-        for member, listing in listings.items():
-            if isinstance(listing, NoAnswer):
-                answers[member] = listing
-            else:
-                answers[member] = _Period(listing, notes=[_NO_FINISHED] if since else [])
-        return answers
+        return {
+            member: listing if isinstance(listing, NoAnswer) else _Period(listing)
+            for member, listing in listings.items()
+        }
 
     # Answering.
 

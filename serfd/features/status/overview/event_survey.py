@@ -140,7 +140,7 @@ class EventSurvey:
         if certain := [names for names in lists if names is not None]:
             return set().union(*certain)
         # Nobody knows when the event arrived, so any leave may have followed it.
-        reached = (member for member, answer in dated.items() if answer is not NoAnswer.SILENT)
+        reached = (member for member, answer in dated.items() if isinstance(answer, _DatedLeaves))
         answers = await self._leaves.survey(sorted(reached), question)
         return {name for names in answers.values() if isinstance(names, list) for name in names}
 
@@ -150,7 +150,7 @@ class EventSurvey:
         """Return the members on which another event of its name has run since an event.
 
         `runs` has the pairs of a member and a plugin that count. A member that cannot tell, such as
-        one with 0.17.0, is taken to have run those of the `newer` events that choose it.
+        a silent one, is taken to have run those of the `newer` events that choose it.
         """
         members = sorted({member for member, _ in runs})
         answers = await self._later_runs.survey(members, _question_about(event))
