@@ -2,6 +2,7 @@
 
 import signal
 import sys
+import time
 
 import pytest
 
@@ -15,6 +16,15 @@ def test_wait_all_is_only_sent_if_given(run):
         with RecordedAgent(HELLO + reply(2) + done()) as agent:
             assert run("query", *words, "-rpc-addr", agent.address, "x")[0] == 0
         assert (b"\xa7WaitAll\xc3" in agent.received) is asked
+
+
+def test_an_agent_that_has_not_identified_the_event_is_not_asked_again(run):
+    with RecordedAgent(HELLO + reply(2), hangs_up=True) as agent:
+        began = time.monotonic()
+        code, _, err = run("event", "-wait", "-timeout=20s", "-rpc-addr", agent.address, "x")
+        assert time.monotonic() - began < 10
+    assert (code, err) == (2, "Not finished: the agent has stopped reporting\n")
+    assert b"event-outcome" not in agent.received
 
 
 @pytest.mark.usefixtures("as_serf")
