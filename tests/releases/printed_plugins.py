@@ -12,13 +12,15 @@ NO_DROP_INS = (
     "interval: Seconds",  # only a class of settings
     "answer.sender: answer.payload",  # two lines of a hook
     "/v1/tally/total",  # one method of a class
-    " is back",  # a further hook for the chat, to which `drop_ins` appends it
     "sentry_sdk",  # it needs a server
 )
 """Words of the examples that are not saved as files of their own."""
 TABLES = {
     "def put_pool": 'url = "http://127.0.0.1:8000/pool"',
-    "Post each failure": 'url = "http://127.0.0.1:8000/chat"',
+    "Tell a chat": 'url = "http://127.0.0.1:8000/chat"\nonce = true',
+    "open-ticket": "once = true",
+    "%s is down": "once = true",
+    "%s is back": "once = true",
     "in SQLite": 'path = "inventory.db"',
     "SSH key": 'path = "known_hosts"\npublic_key = "{folder}/key.pub"',
     "Redis": 'prefix = "page:"',
@@ -47,13 +49,13 @@ TOGETHER = """
 serfctl event motd noon; serfctl event invalidate home; serfctl event room one
 until grep noon */motd && grep 'DEL page:home' commands && grep two roster.txt &&
     grep '^one,.* AAAA' known_hosts && grep ':82$' servers &&
-    grep -q two inventory.db && grep 'two is back' posts; do sleep 0.2; done
+    grep -q two inventory.db; do sleep 0.2; done
 serfctl query kernel | grep -F "$(uname -r)"
 serfctl members -name one | grep "arch=$(uname -m)"
 """
 AFTER_A_FAILURE = """
 until grep 'two failed' */journal.txt && grep 'open-ticket -- two' commands &&
-    grep /failedtwo posts && grep 'two (.*): failed' posts; do sleep 0.2; done
+    grep /failedtwo posts && grep 'two (.*) is down' posts; do sleep 0.2; done
 """
 """Two scripts for the working directory of `one`, which wait for the plugins' work."""
 LOGGED = "joined: ['two']", "two joined at", "bytes free", "one asked for kernel"
@@ -63,13 +65,10 @@ def drop_ins():
     """Return the code of each plugin, by a name."""
     recorded = tomllib.loads((ROOT / "tests/releases" / LAST / "examples.toml").read_text())
     examples = [each["code"] for each in recorded["plugins"]]
-    (further_hook,) = (code for code in examples if " is back" in code)
     files = {}
     for number, code in enumerate(examples):
         if any(words in code for words in NO_DROP_INS):
             continue
-        if "Post each failure" in code:
-            code += further_hook
         # The reference leaves this import out.
         if not re.search("^from serfd.*hookimpl", code, re.M):
             code = f"from serfd.hooks import hookimpl\n{code}"

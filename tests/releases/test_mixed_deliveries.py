@@ -83,9 +83,9 @@ def test_a_failing_page_beside_an_older_member_can_be_skipped_and_harms_no_rollb
         return {"state_dir": str(tmp_path / name), "plugins": {"deployer": table}}
 
     pages = tmp_path / "pages"
-    pager = f"member-down,member-up=cut -f1 >> {pages}; exit 1"
+    pager = f"member-down,member-up=cut -f1 >> {pages}"
     old = start_release("n1", config=config("n1", "true"))
-    new = agents.start("serfd", "n2", config=config("n2", pager))
+    new = agents.start("serfd", "n2", config=config("n2", f"{pager}; exit 1"))
     victims = [agents.start("serfd", name) for name in ("n3", "n4")]
     for each in new, *victims:
         each.join(old)
@@ -95,10 +95,11 @@ def test_a_failing_page_beside_an_older_member_can_be_skipped_and_harms_no_rollb
 
     def failed():
         listing = json.loads(serfctl(new, "deliveries -format=json deployer").stdout)
-        return [row["id"] for row in listing["deliveries"] if row["state"] == "failed"]
+        return [row for row in listing["deliveries"] if row["state"] == "failed"]
 
-    first, _ = until("both pages have failed", lambda: len(ids := failed()) == 2 and ids)
-    skipped = serfctl(new, f"deliveries -skip={first} deployer")
+    until("both pages have failed", lambda: len(failed()) == 2)
+    first, second = failed()
+    skipped = serfctl(new, f"deliveries -skip={first['id']} deployer")
     assert skipped.returncode == 0, skipped.stdout + skipped.stderr
     assert "not answered ('n1'" not in skipped.stdout
     assert set(pages.read_text().split()) == {"n3", "n4"}
@@ -106,10 +107,12 @@ def test_a_failing_page_beside_an_older_member_can_be_skipped_and_harms_no_rollb
     # n2 returns on another port, which is a conflict of names while n1 lists it as alive.
     until_is("n2 as n1 sees it", lambda: old.statuses()["n2"], "failed")
     earlier_log = new.log()
-    rolled_back = start_release("n2", config=config("n2", "member-failed=true"))
+    pages.write_text("")
+    rolled_back = start_release("n2", config=config("n2", pager))
+    until("the page that was not skipped is repeated", pages.read_text)
+    assert pages.read_text().split() == second["members"]
     for each in old, rolled_back:
         assert "format" not in status_of(each)
-        assert "member-down" not in serfctl(each, "deliveries").stdout
         assert "ERR" not in each.log().removeprefix(earlier_log)
 
 
