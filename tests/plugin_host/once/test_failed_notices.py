@@ -239,7 +239,7 @@ def test_a_reload_that_removes_the_handler_ends_the_repeats(start):
 
 
 @both_forms
-def test_no_file_that_the_last_release_reads_names_a_notice(start, tmp_path, form):
+def test_the_mailbox_stores_a_notice_only_as_a_result(start, tmp_path, form):
     site = start(3, form, table={"durable": True, "event_retries": 1}, state_dir=str(tmp_path))
     failing(site, "n3")
     site.holds = lambda caller: True
