@@ -22,6 +22,9 @@ NAME = "script-parent"
 ARGV = (NAME, "-SP")
 """A later daemon knows a script parent by these words, so they must not change. They name neither
 serfd nor Python nor a handler, because scripts look for those with `pgrep -f`."""
+ARGV_WITHOUT_DIRECTORY = (f"/{NAME}", "-SP")
+"""Its words if the working directory has been deleted. Python needs that directory to start, unless
+its first word is an absolute path."""
 MESSAGE_MAX = 8192
 
 # From the daemon:

@@ -178,4 +178,5 @@ def _is_script_parent(pid: int) -> bool:
         words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[:-1]
     except OSError:
         return False
-    return tuple(map(os.fsdecode, words)) == parent_program.ARGV
+    argv = tuple(map(os.fsdecode, words))
+    return argv in (parent_program.ARGV, parent_program.ARGV_WITHOUT_DIRECTORY)

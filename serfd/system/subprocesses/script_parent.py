@@ -227,14 +227,16 @@ def _start_program(reactor: Any, connection: int) -> None:
         starter = _file_with(_STARTER, files)
         streams = {0: starter, 1: connection, 2: nothing.fileno(), 3: _file_with(_PROGRAM, files)}
         _Interpreter(  # type: ignore[no-untyped-call]
-            reactor,
-            sys.executable,
-            parent_program.ARGV,
-            env,
-            None,
-            ProcessProtocol(),
-            childFDs=streams,
+            reactor, sys.executable, _argv(), env, None, ProcessProtocol(), childFDs=streams
         )
+
+
+def _argv() -> tuple[str, ...]:
+    try:
+        os.getcwd()
+    except OSError:
+        return parent_program.ARGV_WITHOUT_DIRECTORY
+    return parent_program.ARGV
 
 
 class _Interpreter(GroupLeader):

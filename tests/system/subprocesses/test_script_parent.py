@@ -15,7 +15,7 @@ from twisted.internet.process import reapAllProcesses
 
 from serfd.plugin_host.delivery.programs import exits_in
 from serfd.system.subprocesses import script_parent, stored_script
-from serfd.system.subprocesses.pid_file import PidFiles
+from serfd.system.subprocesses.pid_file import PidFiles, _is_script_parent
 from serfd.system.subprocesses.proc_stat import PARENT, STATE, stat_fields
 from serfd.system.subprocesses.process import run_process
 from serfd.system.subprocesses.script_parent import ScriptParent
@@ -88,7 +88,8 @@ class Host:
         return result.status, (result.stdout + result.stderr).decode()
 
     def parent_pid(self):
-        return int(self.run(self.file("#!/bin/sh\necho $PPID"))[1])
+        _, output = self.run(self.file("#!/bin/sh\necho $PPID"))
+        return int(output.split()[0])  # the shell may warn of a deleted directory
 
 
 class RememberedPidFiles(PidFiles):
@@ -195,6 +196,28 @@ def test_a_script_inherits_the_daemons_present_directory_and_umask(host, monkeyp
     finally:
         os.umask(usual)
     until("the first parent has ended", lambda: has_ended(first_parent))
+
+
+def delete_working_directory(host):
+    folder = host.folder / "release"
+    folder.mkdir()
+    os.chdir(folder)
+    folder.rmdir()
+    return folder
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_scripts_run_after_the_working_directory_has_been_deleted(host, is_replaced):
+    assert host.run("true") == (0, "")
+    folder = delete_working_directory(host)
+    if is_replaced:
+        folder.mkdir()
+    assert host.run([require("readlink"), "/proc/self/cwd"]) == (0, f"{folder} (deleted)\n")
+
+
+def test_a_later_daemon_knows_a_parent_that_has_no_working_directory(host):
+    delete_working_directory(host)
+    assert _is_script_parent(host.parent_pid())
 
 
 def test_a_line_has_a_shell_of_its_own_which_leads_its_group(host):
