@@ -5,7 +5,7 @@ ended. It also holds each script's output open, or the daemon's end would kill i
 It runs in an interpreter of its own, and imports as little as it can to stay small.
 
 Its standard output is a socket to the daemon. Each message is a tuple in `marshal`'s format: a
-kind, the number of the run, and a value.
+kind, the number of the run, and a value. The daemon logs its standard error if it dies.
 """
 
 import _signal as signal  # type: ignore[import-not-found]

@@ -6,6 +6,7 @@ import logging
 import marshal
 import os
 import resource
+import signal
 import socket
 import sys
 import weakref
@@ -17,10 +18,15 @@ lazy import tempfile
 
 from twisted.internet.protocol import ProcessProtocol
 
+from serfd.base.text import escape_line
 from serfd.system.subprocesses import parent_program
 from serfd.system.subprocesses.group_leader import GroupLeader
 from serfd.system.subprocesses.input_pipe import filled_pipe
 from serfd.system.subprocesses.own_files import keep_from_forks
+
+ERROR_SIZE_MAX = 1024
+"""Bytes that are logged of what a script parent has printed before its death; the last ones."""
+_PIPE_SIZE = 65536
 
 _STARTER = b"""
 import marshal, sys
@@ -135,8 +141,11 @@ class _Connection:
         weakref.finalize(self, self._socket.close)
         self._socket.setblocking(False)  # noqa: FBT003
         keep_from_forks(self._socket.fileno())
-        with theirs:
-            _start_program(reactor, theirs.fileno())
+        # Nobody reads this pipe while the process lives, so a write must fail rather than block.
+        self._errors, their_errors = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        weakref.finalize(self, os.close, self._errors)
+        with theirs, open(their_errors, "wb", buffering=0):
+            _start_program(reactor, connection=theirs.fileno(), errors=their_errors)
 
     def check_not_starting(self, pid_file: str) -> None:
         """Raise BlockingIOError if a script with this file, which does not name it yet, starts."""
@@ -148,7 +157,11 @@ class _Connection:
         message = marshal.dumps((parent_program.START, number, None))
         with ExitStack() as files:
             request = _file_with(listener.request.encoded(), files)
-            socket.send_fds(self._socket, [message], [*streams, request])
+            try:
+                socket.send_fds(self._socket, [message], [*streams, request])
+            except ConnectionError:
+                self._log_errors()
+                raise
         self._listeners[number] = listener
         self._starting.add(number)
         self._reactor.addReader(self)
@@ -201,6 +214,7 @@ class _Connection:
 
     def _note_death(self) -> None:
         log.warning("the parent of the running scripts has died, so they count as killed")
+        self._log_errors()
         starting, self._starting = self._starting, set()
         for number in list(self._listeners):
             listener = self._forget(number)
@@ -209,6 +223,16 @@ class _Connection:
             else:
                 listener.orphaned()
 
+    def _log_errors(self) -> None:
+        """Log what the process has printed before its death, unless that has been logged."""
+        try:
+            printed = os.read(self._errors, _PIPE_SIZE)
+        except BlockingIOError:
+            return
+        words = printed[-ERROR_SIZE_MAX:].decode(errors="backslashreplace").split()
+        if words:
+            log.error("the parent of the scripts has failed: %s", escape_line(" ".join(words)))
+
     def _forget(self, number: int) -> Listener:
         listener = self._listeners.pop(number)
         if not self._listeners:
@@ -216,16 +240,15 @@ class _Connection:
         return listener
 
 
-def _start_program(reactor: Any, connection: int) -> None:
+def _start_program(reactor: Any, *, connection: int, errors: int) -> None:
     """Start `parent_program`. It gets none of serfd's variables, which may be secret."""
     # Python would look for its library by its first argument, which is not its path here.
     env = {"PYTHONHOME": f"{sys.base_prefix}:{sys.base_exec_prefix}"}
     if "LD_LIBRARY_PATH" in os.environ:
         env["LD_LIBRARY_PATH"] = os.environ["LD_LIBRARY_PATH"]
     with ExitStack() as files:
-        nothing = files.enter_context(open(os.devnull, "wb", buffering=0))
         starter = _file_with(_STARTER, files)
-        streams = {0: starter, 1: connection, 2: nothing.fileno(), 3: _file_with(_PROGRAM, files)}
+        streams = {0: starter, 1: connection, 2: errors, 3: _file_with(_PROGRAM, files)}
         _Interpreter(  # type: ignore[no-untyped-call]
             reactor, sys.executable, _argv(), env, None, ProcessProtocol(), childFDs=streams
         )
@@ -240,7 +263,8 @@ def _argv() -> tuple[str, ...]:
 
 
 class _Interpreter(GroupLeader):
-    blocked_signals = parent_program.AWAITED
+    # Python may print a warning before it ignores SIGPIPE, and the daemon may have gone by then.
+    blocked_signals = parent_program.AWAITED | {signal.SIGPIPE}
 
 
 def _file_with(content: bytes, files: ExitStack) -> int:

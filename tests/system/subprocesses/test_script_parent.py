@@ -374,6 +374,48 @@ def test_a_script_counts_as_running_until_its_status_is_stored(host):
     host.result(run)
 
 
+@pytest.mark.parametrize(
+    ("missing", "error"), [("executable", "/no/python"), ("base_prefix", "encodings")]
+)
+@pytest.mark.parametrize("dies_before_the_request", [False, True])
+def test_the_log_says_why_the_parent_cannot_start(
+    host, monkeypatch, caplog, missing, error, dies_before_the_request
+):
+    class Awaited(script_parent._Interpreter):
+        def __init__(self, *arguments, **options):
+            super().__init__(*arguments, **options)
+            until("it has died", lambda: has_ended(self.pid))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, missing, "/no/python")
+        if dies_before_the_request:
+            patch.setattr(script_parent, "_Interpreter", Awaited)
+        run = host.start("true")
+    assert isinstance(host.result(run), OSError)
+    [line] = [line for line in caplog.messages if "has failed" in line]
+    assert error in line
+    assert host.run("true") == (0, "")
+
+
+def test_a_flood_of_errors_neither_holds_the_parent_up_nor_fills_the_log(host, monkeypatch, caplog):
+    flood = b"""
+import posix
+for _ in range(1000):
+    try:
+        posix.write(2, b"error " * 100)
+    except BlockingIOError:
+        pass
+"""
+    monkeypatch.setattr(script_parent, "_STARTER", flood + script_parent._STARTER)
+    run = host.start_waiting()
+    os.kill(parent_of(run.pid), signal.SIGKILL)
+    host.until(lambda: "has failed" in caplog.text)
+    host.let_go()
+    [line] = [line for line in caplog.messages if "has failed" in line]
+    assert script_parent.ERROR_SIZE_MAX < len(line) < script_parent.ERROR_SIZE_MAX + 50
+    host.result(run)
+
+
 def test_an_idle_parent_that_has_died_is_replaced(host):
     parent = host.parent_pid()
     os.kill(parent, signal.SIGKILL)
