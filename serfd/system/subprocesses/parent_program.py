@@ -33,6 +33,9 @@ START = "start"
 the arguments of `_Parent._start`."""
 CUT_OFF = "cut off"
 """The daemon is about to end the script."""
+RELEASE = "release"
+"""The daemon has finished with the script's output. Until then the parent holds it open, even after
+the script's end, for what the script has left in the background."""
 
 # To the daemon:
 STARTED = "started"
@@ -103,21 +106,6 @@ class _Script:
         self.exit_file = exit_file
         self.token = token
         self.is_cut_off = False
-        self.outputs: list[int] = []
-        """The reading ends, which only the daemon uses while it runs."""
-
-    def discard_output(self) -> None:
-        """Leave the output to processes that read it until its last writer has ended."""
-        files = {}
-        try:
-            for number, output in enumerate(self.outputs, start=1):
-                # Our copy shares the daemon's O_NONBLOCK, with which `cat` fails.
-                files[number] = os.open(f"/proc/self/fd/{output}", os.O_RDONLY)
-            os.waitpid(spawn_leader("/bin/sh", ("sh", "-c", _DISCARD), {}, files), 0)
-        except OSError:  # SIGPIPE is better than a script that hangs at a full pipe
-            pass
-        _close_all(list(files.values()))
-        _close_all(self.outputs)
 
 
 class _Disk:
@@ -166,6 +154,8 @@ class _Parent:
         self._daemon = socket.socket(fileno=sys.stdout.fileno())
         self._has_daemon = True
         self._scripts: dict[int, _Script] = {}
+        self._outputs: dict[int, list[int]] = {}
+        """The reading ends of each run until its `RELEASE`. Only the daemon reads them."""
         self._disk = _Disk()
         fcntl.fcntl(self._daemon, fcntl.F_SETOWN, os.getpid())
         fcntl.fcntl(self._daemon, fcntl.F_SETFL, os.O_ASYNC)  # a message brings SIGIO
@@ -215,29 +205,30 @@ class _Parent:
                 continue
             if not message:
                 self._has_daemon = False
-                for script in self._scripts.values():
-                    script.discard_output()
+                while self._outputs:
+                    _, outputs = self._outputs.popitem()
+                    _discard(outputs)
                 return
             kind, number, _ = marshal.loads(message)
             if kind == START:
                 self._take_request(number, memoryview(attached[0][2]).cast("i").tolist())
-            else:
+            elif kind == CUT_OFF:
                 self._cut_off(number)
+            else:
+                _close_all(self._outputs.pop(number, []))
 
     def _cut_off(self, number: int) -> None:
         for script in self._scripts.values():
             if script.number == number:
                 script.is_cut_off = True
-                # If no signal reaches it, the daemon stops reading. It would hang at a full pipe.
-                _close_all(script.outputs)
 
     def _take_request(self, number: int, files: list[int]) -> None:
         streams, outputs, request = files[:3], files[3:5], files[5]
         try:
             with open(request, "rb", buffering=0, closefd=False) as opened:
                 arguments = marshal.loads(opened.read())
-            script = self._start(number, dict(enumerate(streams)), *arguments)
-            script.outputs, outputs = outputs, []
+            self._start(number, dict(enumerate(streams)), *arguments)
+            self._outputs[number], outputs = outputs, []
         except OSError as error:
             self._reply(NOT_STARTED, number, error.errno)
         except ValueError as error:
@@ -256,20 +247,18 @@ class _Parent:
         pid_template: bytes,
         exit_file: bytes,
         token: bytes,
-    ) -> _Script:
+    ) -> None:
         pid = spawn_leader(argv[0], argv, env, streams)
-        self._scripts[pid] = script = _Script(number, deadline, exit_file, token)
+        self._scripts[pid] = _Script(number, deadline, exit_file, token)
         ticks = _start_ticks(pid)
         self._reply(STARTED, number, (pid, ticks))
         # The daemon cannot write this file: the script may have killed it already.
         if failure := self._write(pid_file, pid_template % (pid, ticks)):
             self._reply(NO_PID_FILE, number, failure)
-        return script
 
     def _finish(self, ended: os.waitid_result) -> None:
         """Store a script's status. Until it is reaped, a later daemon takes it for running."""
         script = self._scripts.pop(ended.si_pid)
-        _close_all(script.outputs)
         has_exited = ended.si_code == os.CLD_EXITED
         status = ended.si_status if has_exited else 128 + ended.si_status
         is_killed = not has_exited and ended.si_status == signal.SIGKILL
@@ -290,6 +279,20 @@ class _Parent:
             self._daemon.send(marshal.dumps((kind, number, value)))
         except OSError:  # the daemon has gone
             pass
+
+
+def _discard(outputs: list[int]) -> None:
+    """Leave a script's outputs to processes that read them until the last writer has ended."""
+    files = {}
+    try:
+        for number, output in enumerate(outputs, start=1):
+            # Our copy shares the daemon's O_NONBLOCK, with which `cat` fails.
+            files[number] = os.open(f"/proc/self/fd/{output}", os.O_RDONLY)
+        os.waitpid(spawn_leader("/bin/sh", ("sh", "-c", _DISCARD), {}, files), 0)
+    except OSError:  # SIGPIPE is better than a script that hangs at a full pipe
+        pass
+    _close_all(list(files.values()))
+    _close_all(outputs)
 
 
 def _close_all(files: list[int]) -> None:

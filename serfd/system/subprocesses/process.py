@@ -115,7 +115,7 @@ def run_process(
     program's start if `guard_at_once`, otherwise after `GUARD_DELAY`.
 
     With an `exit_file`, which needs a `pid_file`, `parent` starts the program and stores its status
-    for a later daemon. It also guards the output from the start, for as long as the program runs.
+    for a later daemon. It also guards the output from the start, whatever `guard_at_once` says.
     The default is a parent for this run alone.
 
     Fails with OSError if the program cannot be started: FileNotFoundError if it does not exist or
@@ -161,7 +161,7 @@ def run_process(
             token=exit_file.token,
         )
         run.note_program = partial(pid_files.note_written, pid_file)
-        run.start_stored(request, parent or ScriptParent(reactor), guard_at_once=guard_at_once)
+        run.start_stored(request, parent or ScriptParent(reactor))
 
     path = (script_of(argv) or argv[0]) if argv else ""
     looked_up = look_up(path, partial(_find_command, tuple(argv), env.get("PATH", os.defpath)))
@@ -340,17 +340,11 @@ class _Run(ProcessProtocol):
             _ = lookup.addTimeout(self.timeout, self._reactor, give_up)
         _ = lookup.addCallback(start).addErrback(self.result.errback)
 
-    def start_stored(self, request: Request, parent: ScriptParent, *, guard_at_once: bool) -> None:
+    def start_stored(self, request: Request, parent: ScriptParent) -> None:
         """Ask the script parent to start the program."""
         self.transport = StoredScript(self._reactor, request, self)
-        # The guard comes first, because the script's first act may be to kill this process.
-        prepare = self._start_guard if guard_at_once else lambda: None
-        try:
-            with filled_pipe(self.stdin) as pipe:
-                self.transport.start(parent, pipe, prepare)
-        except OSError, ValueError:
-            self._guard.dismiss()
-            raise
+        with filled_pipe(self.stdin) as pipe:
+            self.transport.start(parent, pipe)
         self._begin()
 
     def started(self, program: Program) -> None:
@@ -372,6 +366,7 @@ class _Run(ProcessProtocol):
         """Note the process of a `GroupLeader`."""
         self.result.pid = self.transport.pid
         self._begin()
+        self._later(GUARD_DELAY, self.guard_output)
 
     def _begin(self) -> None:
         """Write the input and start the timeout."""
@@ -382,7 +377,6 @@ class _Run(ProcessProtocol):
         self._shutdown_trigger = self._reactor.addSystemEventTrigger(
             "before", "shutdown", self._reactor_stops
         )
-        self._later(GUARD_DELAY, self.guard_output)
         left = self.time_left
         if left is not None:
             self._later(left, self._time_is_up)
@@ -473,18 +467,16 @@ class _Run(ProcessProtocol):
             self.transport.pipes[_INPUT].connectionLost(Failure(ConnectionLost()))
 
     def _reactor_stops(self) -> None:
+        """Let the guard discard all further output, or SIGPIPE would end what is left running."""
         self._shutdown_trigger = None
-        self._pass_output_on()
+        self.guard_output()
+        self._guard.take_over()
 
     def _leave_background(self) -> None:
         """Stop reading output that background processes hold open; the guard discards it."""
-        self._pass_output_on()
-        self._close_pipes()
-
-    def _pass_output_on(self) -> None:
-        """Let the guard discard all further output, or SIGPIPE would end what is left running."""
-        self.guard_output()
+        self._start_guard()  # even after SIGTERM, since they may print while they tidy up
         self._guard.take_over()
+        self._close_pipes()
 
     def _settle(self) -> None:
         """Finish, but after SIGTERM wait until the whole group has ended."""
@@ -498,6 +490,8 @@ class _Run(ProcessProtocol):
             return
         self._state = _State.OVER
         self._guard.dismiss()
+        if isinstance(self.transport, StoredScript):
+            self.transport.release()
         if self._shutdown_trigger is not None:
             self._reactor.removeSystemEventTrigger(self._shutdown_trigger)
         for cancel in self._timer_cancellers:

@@ -10,7 +10,7 @@ import signal
 import socket
 import sys
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from importlib.machinery import SourceFileLoader
 from typing import Any, NamedTuple, Protocol
@@ -92,6 +92,21 @@ class Listener(Protocol):
         """The parent has died before the script."""
 
 
+class Ticket(NamedTuple):
+    """Names one request to its parent, which stays connected for as long as this exists."""
+
+    connection: "_Connection"
+    number: int
+
+    def cut_off(self) -> None:
+        """Keep the status from being stored. Call this before you signal the script."""
+        self.connection.tell(parent_program.CUT_OFF, self.number)
+
+    def release(self) -> None:
+        """Let the parent close the script's output, or a writer could hang at a full pipe."""
+        self.connection.tell(parent_program.RELEASE, self.number)
+
+
 class ScriptParent:
     """Starts the process when a script first needs it, and again if it has died."""
 
@@ -99,11 +114,8 @@ class ScriptParent:
         self._reactor = reactor
         self._connection: _Connection | None = None
 
-    def start(self, listener: Listener, streams: Sequence[int]) -> Callable[[], None]:
-        """Ask for a script with three streams, and our ends of its outputs. Raises OSError.
-
-        Returns the function that keeps the script's status from being stored.
-        """
+    def start(self, listener: Listener, streams: Sequence[int]) -> Ticket:
+        """Ask for a script with three streams, and our ends of its outputs. Raises OSError."""
         heritage = _heritage()
         if self._connection is not None:
             self._connection.check_not_starting(listener.request.pid_file)
@@ -152,7 +164,7 @@ class _Connection:
         if any(self._listeners[number].request.pid_file == pid_file for number in self._starting):
             raise BlockingIOError(errno.EAGAIN, "it is still running")
 
-    def start(self, listener: Listener, streams: Sequence[int]) -> Callable[[], None]:
+    def start(self, listener: Listener, streams: Sequence[int]) -> Ticket:
         number = next(self._numbers)
         message = marshal.dumps((parent_program.START, number, None))
         with ExitStack() as files:
@@ -165,11 +177,11 @@ class _Connection:
         self._listeners[number] = listener
         self._starting.add(number)
         self._reactor.addReader(self)
-        return lambda: self._cut_off(number)
+        return Ticket(self, number)
 
-    def _cut_off(self, number: int) -> None:
-        with suppress(OSError):  # the process has died, and stores nothing
-            self._socket.send(marshal.dumps((parent_program.CUT_OFF, number, None)))
+    def tell(self, kind: str, number: int) -> None:
+        with suppress(OSError):  # the process has died, so it stores and holds nothing
+            self._socket.send(marshal.dumps((kind, number, None)))
 
     def fileno(self) -> int:
         return self._socket.fileno()

@@ -3,7 +3,7 @@
 import os
 import re
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import cache
 from typing import Any, NamedTuple
@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from twisted.internet.process import ProcessReader, ProcessWriter
 
 from serfd.system.subprocesses.pid_file import Program, birth_at
-from serfd.system.subprocesses.script_parent import Request, ScriptParent
+from serfd.system.subprocesses.script_parent import Request, ScriptParent, Ticket
 
 _ORPHAN_POLL_INTERVAL = 0.1
 _PPID = re.compile(r"\$PPID\b|\$\{PPID\}")
@@ -35,25 +35,31 @@ class StoredScript:
         self._reactor = reactor
         self._run = run
         self._has_ended = False
-        self.cut_off: Callable[[], None] = _do_nothing
-        """Keeps the status from being stored. Call it before you signal the script."""
+        self._ticket: Ticket | None = None
 
-    def start(self, parent: ScriptParent, stdin: int | None, prepare: Callable[[], None]) -> None:
-        """Make the pipes, call `prepare`, and ask for the script.
-
-        `stdin` is the script's input, or None for a further pipe.
-        """
+    def start(self, parent: ScriptParent, stdin: int | None) -> None:
+        """Make the pipes, and ask for the script. `stdin` is its input, or None for a new pipe."""
         try:
             with ExitStack() as passed_on:
                 if stdin is None:
                     stdin = self._add_input(passed_on)
                 streams = [stdin, self._add_output(1, passed_on), self._add_output(2, passed_on)]
                 streams += self.pipes[1].fileno(), self.pipes[2].fileno()
-                prepare()
-                self.cut_off = parent.start(self, streams)
+                self._ticket = parent.start(self, streams)
         except OSError, ValueError:
             self._close_all()
             raise
+
+    def cut_off(self) -> None:
+        """Keep the status from being stored. Call this before you signal the script."""
+        if self._ticket is not None:
+            self._ticket.cut_off()
+
+    def release(self) -> None:
+        """Tell the parent that the run is over, so that it need no longer guard the output."""
+        if self._ticket is not None:
+            self._ticket.release()
+            self._ticket = None
 
     def _add_input(self, passed_on: ExitStack) -> int:
         theirs, ours = os.pipe()
@@ -80,21 +86,24 @@ class StoredScript:
 
     def not_started(self, error: Exception) -> None:
         """Let the run fail."""
-        self.cut_off = _do_nothing
         self._close_all()
         self._run.not_started(error)
 
     def ended(self, status: int) -> None:
         """Pass the status on to the run."""
-        self.cut_off = _do_nothing
         self._run.exited(status)
         self._has_ended = True
         self._end_if_complete()
 
     def orphaned(self) -> None:
-        """Wait for the script all the same, or the next one would run beside it."""
+        """Guard the output in the parent's place, and wait for the script all the same."""
+        self._run.guard_output()
+        self._await_orphan()
+
+    def _await_orphan(self) -> None:
+        """Keep the next script from running beside this one."""
         if self._program.is_running:
-            self._reactor.callLater(_ORPHAN_POLL_INTERVAL, self.orphaned)
+            self._reactor.callLater(_ORPHAN_POLL_INTERVAL, self._await_orphan)
         else:
             self.ended(-signal.SIGKILL)
 
@@ -121,10 +130,6 @@ class StoredScript:
     def _end_if_complete(self) -> None:
         if self._has_ended and not self.pipes:
             self._run.processEnded(None)
-
-
-def _do_nothing() -> None:
-    pass
 
 
 def with_daemon_as_ppid(argv: Sequence[str]) -> Sequence[str]:

@@ -14,7 +14,8 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.process import reapAllProcesses
 
 from serfd.plugin_host.delivery.programs import exits_in
-from serfd.system.subprocesses import script_parent, stored_script
+from serfd.system.subprocesses import process, script_parent, stored_script
+from serfd.system.subprocesses.output_guard import OutputGuard
 from serfd.system.subprocesses.pid_file import PidFiles, _is_script_parent
 from serfd.system.subprocesses.proc_stat import PARENT, STATE, stat_fields
 from serfd.system.subprocesses.process import run_process
@@ -35,7 +36,7 @@ class Host:
         self.folder = folder
         self.env = {"PATH": os.environ["PATH"], "PWD": str(folder), "LANE": "user"}
         self.parent = ScriptParent(reactor)
-        self._reactor = reactor
+        self.reactor = reactor
         self._run_until = run_until
 
     def file(self, text, *arguments):
@@ -47,7 +48,7 @@ class Host:
     def start(self, command, lane="user", timeout=None, **options):
         """Return the Deferred of a run, whose token is the name of its lane."""
         return run_process(
-            self._reactor,
+            self.reactor,
             ["/bin/sh", "-c", command] if isinstance(command, str) else command,
             env={**self.env, "LANE": lane},
             timeout=timeout,
@@ -177,12 +178,12 @@ def test_input_and_variables_may_be_longer_than_a_pipe(host):
 
 def test_one_parent_serves_all_scripts_and_keeps_none_of_their_files(host):
     parent = host.parent_pid()
-    files = os.listdir(f"/proc/{parent}/fd")
     waiting = host.start_waiting(lane="members")
     assert parent_of(waiting.pid) == host.parent_pid() == parent
     host.let_go()
     assert host.result(waiting).status == 0
-    assert os.listdir(f"/proc/{parent}/fd") == files
+    standard_streams = {"0", "1", "2"}
+    until("it has closed them", lambda: set(os.listdir(f"/proc/{parent}/fd")) == standard_streams)
 
 
 def test_a_script_inherits_the_daemons_present_directory_and_umask(host, monkeypatch):
@@ -441,23 +442,94 @@ from serfd.system.subprocesses.stored_script import ExitFile
 
 run_process(
     reactor, ["/bin/sh", "-c", sys.argv[1]], env=os.environ, timeout=None, output_max=100,
-    pid_file="user.pid", exit_file=ExitFile("user", "user.exit"), guard_at_once=False,
+    pid_file="user.pid", exit_file=ExitFile("user", "user.exit"),
 )
 reactor.run()
 """
 
 
+def run_in_a_killed_daemon(line):
+    env = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+    command = [sys.executable, "-c", KILLED_DAEMON, line]
+    daemon = subprocess.run(command, env=env, timeout=60, check=False)
+    assert daemon.returncode == -signal.SIGKILL
+
+
 def test_a_script_and_its_child_can_print_if_the_daemon_is_killed_at_once(host):
     flood = "seq 100000 && seq 100000 >&2"
     child = f"until [ -e user.exit ]; do sleep 0.02; done; {flood} && touch done"
-    line = f"kill -9 $PPID; {WAITING}; ({child}) & {flood}"
-    env = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
-    daemon = subprocess.run([sys.executable, "-c", KILLED_DAEMON, line], env=env, check=False)
-    assert daemon.returncode == -signal.SIGKILL
+    run_in_a_killed_daemon(f"kill -9 $PPID; {WAITING}; ({child}) & {flood}")
     host.let_go()
     until("the script has ended", lambda: exits_in(host.folder))
     assert exits_in(host.folder) == {"user": 0}
     until("so has its child", (host.folder / "done").exists)
+
+
+def test_a_child_can_print_if_the_daemon_is_killed_just_after_its_script_has_ended(host):
+    script_ends = "until [ -s user.exit ]; do sleep 0.02; done"
+    run_in_a_killed_daemon(f"({script_ends}; kill -9 $PPID; {WAITING}; seq 100000 && touch done) &")
+    host.let_go()
+    until("the child has printed", (host.folder / "done").exists)
+
+
+def test_a_script_can_print_if_its_parent_is_killed_and_later_the_daemon(host):
+    script_is_noted = "until [ -s user.pid ]; do sleep 0.02; done"
+    kill_parent = "kill -9 $(cut -d ' ' -f 4 /proc/$$/stat)"
+    find_guard = f"{require('pgrep')} -P $PPID -f 'output-guar[d]' >/dev/null"
+    guard_starts = f"until {find_guard}; do [ ! -e go ] || exit; sleep 0.02; done"
+    rest = f"kill -9 $PPID; {WAITING}; seq 100000 && touch done"
+    run_in_a_killed_daemon(f"{script_is_noted}; {kill_parent}; {guard_starts}; {rest}")
+    host.let_go()
+    until("the script has printed", (host.folder / "done").exists)
+
+
+@pytest.mark.parametrize("guard_at_once", [False, True])
+def test_a_script_takes_no_second_process(host, monkeypatch, guard_at_once):
+    guarded = []
+    monkeypatch.setattr(process, "GUARD_DELAY", 0.0)
+    monkeypatch.setattr(OutputGuard, "stand_by", lambda _, outputs: guarded.append(outputs))
+    assert host.run("echo done", guard_at_once=guard_at_once) == (0, "done\n")
+    assert guarded == []
+
+
+def test_a_child_can_print_after_its_script_has_been_cut_off(host, monkeypatch):
+    monkeypatch.setattr(process, "KILL_AFTER", 600)
+    child = f"trap '' TERM; {WAITING}; seq 100000 && touch done"
+    run = host.start(f"({child}) & wait")
+    host.until(lambda: run.pid and (host.folder / "user.ready").exists())
+    output = Path(f"/proc/{run.pid}/fd/1").readlink()
+    run.cancel()
+    assert isinstance(host.result(run), CancelledError)
+    host.until(lambda: output not in open_files())
+    host.let_go()
+    host.until((host.folder / "done").exists)
+
+
+def open_files():
+    return {file.readlink() for file in Path("/proc/self/fd").iterdir() if file.exists()}
+
+
+def test_a_child_without_a_guard_does_not_hang_at_a_full_pipe(host, monkeypatch):
+    def refuse(*_):
+        raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
+
+    monkeypatch.setattr(process, "_start_shell", refuse)
+    assert host.run(f"({WAITING}; seq 100000; echo $? > status) &") == (0, "")
+    host.let_go()
+    status = host.folder / "status"
+    until("the child has ended", lambda: status.exists() and status.read_text())
+    assert int(status.read_text()) == 128 + signal.SIGPIPE
+
+
+def test_a_parent_that_has_been_replaced_takes_none_of_the_output(host, monkeypatch):
+    monkeypatch.setattr(process, "OUTPUT_GRACE", 600)
+    run = host.start(f"({WAITING}; seq 1000; touch done) &")
+    host.parent = ScriptParent(host.reactor)
+    host.until(lambda: exits_in(host.folder))
+    assert host.result(host.start("true", lane="members")).status == 0
+    host.let_go()
+    until("the child has printed", (host.folder / "done").exists)
+    assert len(host.result(run).stdout.split()) == 1000
 
 
 def test_a_script_that_cannot_be_killed_does_not_hang_at_a_full_pipe(host, monkeypatch):
