@@ -378,6 +378,15 @@ def test_answers_follow_the_reply_and_the_end_comes_last(connect, cluster, clock
     assert client.received() == record("", "done")
 
 
+def test_a_client_may_ask_for_the_end_without_a_delay(connect, cluster, clock):
+    cluster.answer("load", {"n2": b"0.5"})
+    client = connect()
+    client.ask("query", {"Name": "load", "FilterNodes": ["n2"], "EndAtOnce": True})
+    cluster.run(1)
+    clock.advance(0)
+    assert client.received() == [OK, *record("n2", "response", b"0.5"), *record("", "done")]
+
+
 def test_a_query_that_ends_immediately_is_replied_to_first(connect, cluster, clock):
     client = connect()
     client.ask("query", {"Timeout": -1})
@@ -421,9 +430,10 @@ def test_a_refusal_in_the_next_iteration_is_still_the_reply(connect, cluster, cl
     assert client.ask("stats")[0] == OK
 
 
-def test_a_query_ends_when_the_daemon_stops(connect, cluster, clock):
+@pytest.mark.parametrize("end_at_once", [False, True])
+def test_a_query_ends_when_the_daemon_stops(connect, cluster, clock, end_at_once):
     client = connect()
-    client.ask("query", {})
+    client.ask("query", {"EndAtOnce": end_at_once})
     clock.advance(0)
     cluster.stop()
     clock.advance(QUERY_END_DELAY)
