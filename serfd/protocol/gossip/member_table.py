@@ -41,6 +41,9 @@ TOMBSTONES_MAX = 8192
 SILENT_DRAWS = 16
 """Members that are looked at to find one that has never answered. If invented members have filled
 the table, almost all of them are like that."""
+FEW_ALIVE_SHARE = 0.005
+"""The share of the entries up to which the living members are listed, because random draws would
+rarely hit one."""
 ENTRY_SIZE = 60
 """Bytes of an entry besides its name, address and metadata."""
 META_SIZE_MAX = 512
@@ -82,6 +85,9 @@ class MemberTable:
         self._gossip_index = 0
         self.present = 0
         """The number of members that are alive or suspect, including this node."""
+        self._suspects = 0
+        self._few_alive: list[Peer] | None = None
+        """While few are alive: all of those, and perhaps some that no longer are."""
         self.version = 0
         """Increases with every change that is visible in a state exchange."""
         self.size = 0
@@ -343,8 +349,10 @@ class MemberTable:
 
         order = self._order
         size = len(order)
-        if size <= 3 * k + 1:
-            pool = list(filter(suits, order))
+        # When nearly all members fail, each failure causes a call, so none may cost a scan.
+        are_few_alive = self.present - self._suspects <= FEW_ALIVE_SHARE * size
+        if are_few_alive or size <= 3 * k + 1:
+            pool = list(filter(suits, self._list_alive() if are_few_alive else order))
             return pool if len(pool) <= k else rng.sample(pool, k)
         # In a large table, drawing is faster than scanning; 3n draws almost certainly find k.
         chosen: list[Peer] = []
@@ -489,8 +497,17 @@ class MemberTable:
             self._enter(peer, State.ALIVE, now)
         return Revived(peer, joined, before)
 
+    def _list_alive(self) -> list[Peer]:
+        """Return the members that are alive. This scans the table only after a join or a return."""
+        candidates = self._order if self._few_alive is None else self._few_alive
+        self._few_alive = [peer for peer in candidates if peer.state is State.ALIVE]
+        return self._few_alive
+
     def _enter(self, peer: Peer, state: State, now: float) -> None:
         self.present += (state <= State.SUSPECT) - (peer.state <= State.SUSPECT)
+        self._suspects += (state is State.SUSPECT) - (peer.state is State.SUSPECT)
+        if state is State.ALIVE:
+            self._few_alive = None
         peer.state = state
         self.version += 1
         peer.changed_at = now

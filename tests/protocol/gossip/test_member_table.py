@@ -380,6 +380,58 @@ def test_chosen_members_are_different_and_as_many_as_possible(size: int) -> None
     assert "me" not in names
 
 
+def table_of_suspects(size: int, survivors: int) -> MemberTable:
+    """Return a table in which only the members from n0 up to this number are alive."""
+    made = table(members_max=size + 2)
+    rng = Random(1)
+    for number in range(size):
+        made.alive(alive(node=f"n{number}"), 0.0, rng)
+    for number in range(survivors, size):
+        made.suspect(Suspect(1, f"n{number}", "x"), 1.0)
+    return made
+
+
+@pytest.mark.parametrize("survivors", [0, 2])
+def test_a_mass_failure_costs_no_scan_of_the_table_for_each_member(survivors: int) -> None:
+    class CountedOrder(list):
+        reads = 0
+
+        def __getitem__(self, index):
+            self.reads += 1
+            return super().__getitem__(index)
+
+        def __iter__(self):
+            self.reads += len(self)
+            return super().__iter__()
+
+    size = 1000
+    made = table_of_suspects(size, survivors)
+    made._order = order = CountedOrder(made._order)
+    rng = Random(1)
+    for number in range(survivors, size):
+        made.dead(Dead(1, f"n{number}", "x"), 2.0)
+        assert len(made.choose_alive(3, rng)) == survivors
+    assert order.reads < 2 * size
+
+
+def test_the_last_living_members_are_chosen_as_they_come_and_go() -> None:
+    made = table_of_suspects(1000, survivors=2)
+    rng = Random(1)
+
+    def chosen(**options) -> set[str]:
+        return {peer.name for peer in made.choose_alive(5, rng, **options)}
+
+    assert chosen() == {"n0", "n1"}
+    made.suspect(Suspect(1, "n0", "x"), 2.0)
+    assert chosen() == {"n1"}
+    made.alive(alive(node="n7", incarnation=2), 3.0, rng)
+    assert chosen() == {"n1", "n7"}
+    made.alive(alive(node="new"), 3.0, rng)
+    made.remove(made.get("n1"), 3.0)
+    assert chosen() == {"n7", "new"}
+    assert chosen(but=made.get("new")) == {"n7"}
+
+
 @pytest.mark.parametrize("size", [1, 2, 9, 10])
 def test_gossip_goes_to_each_member_in_turn(size: int) -> None:
     made = table()
