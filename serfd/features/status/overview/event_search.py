@@ -45,7 +45,7 @@ def events_named(agent: Agent, name: str) -> list[KnownEvent]:
         if event.name == name
     ]
     # Lamport times begin anew after a cold start, so results are in the order of their dates.
-    results = [past for past in agent.plugin_host.past_events() if past.name == name]
+    results = agent.plugin_host.past_events(name=name)
     ended: dict[bytes, KnownEvent] = {}
     for past in sorted(results, key=attrgetter("time", "ltime")):
         ended.setdefault(past.digest, KnownEvent(past.ltime, name, past.envelope, past.digest))

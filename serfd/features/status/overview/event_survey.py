@@ -208,7 +208,7 @@ class EventSurvey:
             age = self._agent.reactor.seconds() - intake.delivered_at(recent)
             if age < inf:
                 return age, recent.envelope
-        results = [past for past in self._agent.plugin_host.past_events() if past.digest == digest]
+        results = list(self._agent.plugin_host.past_events(digest=digest))
         if not results:
             return None if recent is None else (inf, recent.envelope)
         # A date in the future proves nothing: the host has booted with a clock that is behind.

@@ -24,8 +24,7 @@ class _Listed(Protocol):
 
 def later_runs(agent: Agent, digest: bytes) -> dict[str, bool]:
     """Return, for each plugin that has handled an event, whether it has run a namesake since."""
-    results = list(agent.plugin_host.past_events())
-    own_results = [past for past in results if past.digest == digest]
+    own_results = list(agent.plugin_host.past_events(digest=digest))
     if not own_results:
         return {}
     try:
@@ -34,11 +33,14 @@ def later_runs(agent: Agent, digest: bytes) -> dict[str, bool]:
         return {}
     event = own_results[0]
     age = max(0.0, agent.wall_clock() - min(past.time for past in own_results))
-    ltimes = {past.id: past.ltime for past in results}
+    ltimes: dict[str, int] = {}
     has_later_run = {}
     for command in commands:
         listed = command.rows(is_brief=False, since=age + 1)
         rows = [row for row in listed if row.event == "user" and row.name == cut(event.name)]
+        if not ltimes and any(row.state == "failed" for row in rows):  # only those need them
+            namesakes = agent.plugin_host.past_events(name=event.name)
+            ltimes = {past.id: past.ltime for past in namesakes}
         for place, row in enumerate(rows):
             if row.id == event.id and row.state == "handled":
                 has_later_run[row.plugin] = _has_run_after(row, rows[place + 1 :], ltimes)

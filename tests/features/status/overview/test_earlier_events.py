@@ -7,6 +7,8 @@ import pytest
 
 from serfd.agent.host_link import NoHost
 from serfd.hooks import hookimpl
+from serfd.plugin_host import host
+from serfd.plugin_host.delivery.row import past_of
 from serfd.protocol.serf.recent_ring import RING_SIZE
 from tests.features.status.overview.jobs import ALL, hooks, start
 from tests.features.status.overview.waiting import Client
@@ -40,6 +42,18 @@ def move_the_ring_on(client):
 
 
 # Only a result is left.
+
+
+@pytest.mark.parametrize(("name", "hashed_max"), [("ping", 10), ("deploy", 60)])
+def test_a_lookup_hashes_other_results_only_if_they_have_its_name_and_only_once(
+    lone, client, monkeypatch, name, hashed_max
+):
+    lone.send(*map(str, range(50)), name=name)
+    lone.send("v1")
+    hashed = []
+    monkeypatch.setattr(host, "past_of", lambda row: hashed.append(row) or past_of(row))
+    assert client.look_up("deploy").result == "succeeded"
+    assert 0 < len(hashed) < hashed_max
 
 
 def test_a_lone_member_finds_its_results_after_a_restart(lone, client):
