@@ -27,6 +27,10 @@ from serfd.protocol.serf.user_events import event_digest
 PAUSE_MIN = 0.25
 PAUSE_MAX = 2.0
 """Seconds between two rounds of questions. The pause is a quarter of the time waited so far."""
+EARLY_PAUSE_MIN = 0.01
+"""In a small cluster, the pause is half of the time waited, from this up to `PAUSE_MIN`."""
+EARLY_MEMBERS_MAX = 32
+"""The size up to which a cluster is small. The early rounds can triple the packets of a wait."""
 
 _LOST = "the event may have reached nobody, because this member was out of touch"
 _RESENT = "the event was sent again after the join, and the wait does not follow that copy"
@@ -133,7 +137,7 @@ class EventWait:
         timeout: float,
         report: Callable[[dict[str, object]], None],
     ) -> None:
-        """Report the progress after each round of questions, and the result after the last.
+        """Report the progress between the rounds of questions, and the result after the last.
 
         That round begins after `timeout` seconds at the latest, so its answers are up to date.
         """
@@ -141,26 +145,36 @@ class EventWait:
             report({"Type": "result", "Result": "not-found", "Members": []})
             return
         tally = self._tally
+        is_first_round = True
         is_last_round = False
         while True:
             attendance = self._attendance()
             asked = tally.to_ask(attendance)
+            asked_at = self._now()
             answers = await self._survey.outcomes(asked, event)
             # These have just turned out to be chosen.
             attendance.living.update(answers.keys() - asked)
-            tally.take_round(self._now(), attendance, answers)
+            tally.take_round(self._now(), attendance, answers, took=self._now() - asked_at)
             waited = self._now() - self._began
             is_settled = tally.is_complete and not self._is_rejoining
             if is_settled or is_last_round or self._why_overtaken:
                 break
-            counts = Counter(row.outcome.state.value for row in tally.rows)
-            report({"Type": "progress", "Counts": dict(counts)})
-            pause = 0.0 if tally.is_next_round_due else min(max(PAUSE_MIN, waited / 4), PAUSE_MAX)
+            if is_first_round or waited >= PAUSE_MIN:  # serfctl prints a line for each change
+                counts = Counter(row.outcome.state.value for row in tally.rows)
+                report({"Type": "progress", "Counts": dict(counts)})
+            is_first_round = False
+            pause = 0.0 if tally.is_next_round_due else self._pause_after(waited)
             is_last_round = waited + pause >= timeout
             await deferLater(self._agent.reactor, max(0.0, min(pause, timeout - waited)))
         if isinstance(event, KnownEvent):
             self._found["Superseded"] = await self._superseded_on(event)
         report(self.result_so_far() | self._found)
+
+    def _pause_after(self, waited: float) -> float:
+        is_small = self._agent.table.present <= EARLY_MEMBERS_MAX
+        if is_small and waited / 2 < PAUSE_MIN:
+            return max(EARLY_PAUSE_MIN, waited / 2)
+        return min(max(PAUSE_MIN, waited / 4), PAUSE_MAX)
 
     async def _superseded_on(self, event: KnownEvent) -> list[str]:
         """Return the members on which a success is not the last run of the event's name."""

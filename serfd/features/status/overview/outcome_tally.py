@@ -25,6 +25,8 @@ from serfd.features.status.overview.event_survey import WHY_UNANSWERED, Attendan
 
 RETURN_TIME = 20.0
 """Seconds for which a member that has just failed or left is expected back."""
+ARRIVAL_TIME = 0.25
+"""Seconds for which a member must keep saying that it has no record of the event."""
 DRIFT = 1.001
 """The factor by which another member's clock may be faster than this one's."""
 
@@ -74,7 +76,8 @@ class _Respondent(Struct, eq=False):
     """The plugins that were running, and then gave no report of that run."""
     waited: dict[str, PluginOutcome] = {}
     """The waiting plugins of its last answer that was about plugins alone."""
-    has_repeated_answer: bool = False
+    unchanged_since: float = inf
+    """When `outcomes` last changed."""
     is_living: bool = False
 
     @property
@@ -108,6 +111,7 @@ class OutcomeTally:
         was sent earlier, and the outcomes of that many seconds before `now` count.
         """
         self._began = self._now - (since or 0.0)
+        self._asked_at = self._now
         self._is_past = since is not None
         self._members: dict[str, _Respondent] = {}
         self._settled: set[str] = set()
@@ -139,9 +143,15 @@ class OutcomeTally:
         now: float,
         attendance: Attendance,
         answers: Mapping[str, Sequence[PluginOutcome] | NoAnswer],
+        *,
+        took: float = 0.0,
     ) -> None:
-        """Take the answers of the members that `to_ask` has named for this `attendance`."""
+        """Take the answers of the members that `to_ask` has named for this `attendance`.
+
+        They were asked `took` seconds ago.
+        """
         self._now = now
+        self._asked_at = now - took
         # A member that has left need not answer, and does not count for an event that it drops.
         # The sender is among the living even then.
         answers = {
@@ -247,7 +257,8 @@ class OutcomeTally:
         # A newcomer that has got the event after all counts like any other member.
         if any(outcome.state in (State.RUNNING, *_FINAL) for outcome in outcomes.values()):
             member.is_new = False
-        member.has_repeated_answer = outcomes == member.outcomes
+        if outcomes != member.outcomes:
+            member.unchanged_since = self._now
         member.outcomes = outcomes
 
     def _since_send(self, outcome: PluginOutcome) -> PluginOutcome:
@@ -274,9 +285,9 @@ class OutcomeTally:
         if state is State.DOWN:
             return self._now < member.expected_until
         if state in (State.UNKNOWN, State.JOINED):
-            # A question can overtake the event, if both arrive in one iteration of the reactor. So
-            # "no record" is believed only when the member has said it twice.
-            return member.is_living and not member.has_repeated_answer
+            # n3 gets n2's later event, then n1's question, and n1's event only with the next
+            # gossip. So "no record" is believed only if the member says it again after a while.
+            return member.is_living and self._asked_at < member.unchanged_since + ARRIVAL_TIME
         return state is State.SILENT or state in _UNFINISHED
 
     # All members.

@@ -13,6 +13,8 @@ class Hooks:
 
     def __init__(self):
         self.ran, self.broken, self.slow = [], set(), set()
+        self.interval = 0.1
+        """Seconds after which a slow hook looks whether it may end."""
         hooks = self
 
         class Job:
@@ -21,7 +23,7 @@ class Hooks:
                 if event.name != "deploy":
                     return NotImplemented
                 while agent.name in hooks.slow:
-                    await agent.sleep(0.1)
+                    await agent.sleep(hooks.interval)
                 if agent.name in hooks.broken:
                     raise OSError("disk is full")
                 hooks.ran.append(agent.name)

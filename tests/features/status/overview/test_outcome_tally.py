@@ -6,7 +6,7 @@ from serfd.agent.asking import NoAnswer, pack, unpack
 from serfd.agent.event_outcomes import OutcomeState as State
 from serfd.agent.event_outcomes import PluginOutcome
 from serfd.features.status.overview.event_survey import Attendance
-from serfd.features.status.overview.outcome_tally import RETURN_TIME, OutcomeTally
+from serfd.features.status.overview.outcome_tally import ARRIVAL_TIME, RETURN_TIME, OutcomeTally
 from serfd.plugin_host.loading.drop_ins import FOLDER
 
 HANDLED = [PluginOutcome("job", State.HANDLED)]
@@ -41,6 +41,24 @@ def test_a_question_that_overtakes_the_event_is_asked_again():
     assert not after(first).is_complete
     assert result(after(first, {"n1": HANDLED, "n2": HANDLED})) == "succeeded"
     assert result(after(first, first)) == "unknown"
+
+
+@pytest.mark.parametrize("known", [("n1", "n2"), ("n1",)])
+def test_rounds_in_quick_succession_give_a_late_event_the_time_to_arrive(known):
+    early = [{"n1": HANDLED, "n2": says(State.MISSED)}] * 3
+    pause = ARRIVAL_TIME / 2.5
+    assert not after(*early, known=known, pause=pause).is_complete
+    failed = {"n1": HANDLED, "n2": says(State.FAILED)}
+    assert result(after(*early, failed, failed, known=known, pause=pause)) == "failed"
+    assert after(*early, early[0], known=known, pause=pause).is_complete
+
+
+def test_an_early_answer_is_no_later_because_another_member_has_held_up_its_round():
+    answers = {"n1": says(State.RUNNING), "n2": says(State.MISSED)}
+    attendance = Attendance(set(answers), set(), {})
+    tally = after(answers)
+    tally.take_round(1.0, attendance, answers, took=0.99)
+    assert "n2" in tally.to_ask(attendance)
 
 
 @pytest.mark.parametrize("first", [State.FAILED, State.HANDLED])
