@@ -142,8 +142,12 @@ def _for_name(name: str) -> str:
 def _for_file(name: str, folder: Path) -> str:
     if os.path.exists(name) or not os.path.exists(folder / name):
         return ""
+    try:
+        directory = os.getcwd()
+    except FileNotFoundError:
+        directory = "which has been deleted"
     return (
-        f"that path is relative to the working directory, {os.getcwd()}; "
+        f"that path is relative to the working directory, {directory}; "
         f"write Path(__file__).parent / {name!r}"
     )
 

@@ -111,6 +111,16 @@ def test_a_file_beside_a_plugin_is_found_as_advised(
     assert as_built(plugins.load("a")[0]).module.ROOMS == "lobby"
 
 
+def test_that_advice_is_given_in_a_deleted_working_directory_too(plugins, tmp_path, monkeypatch):
+    gone = tmp_path / "gone"
+    gone.mkdir()
+    monkeypatch.chdir(gone)
+    gone.rmdir()
+    plugins.write_module("a", "@hookimpl\ndef start(): ...\nopen('rooms.txt')")
+    (plugins.own / "rooms.txt").write_text("lobby")
+    assert "the working directory, which has been deleted; write Path" in plugins.error("a")
+
+
 @pytest.mark.parametrize(
     "statement", ["open('nowhere.txt')", "open('')", "import os; os.rename('rooms.txt', 'no/dir')"]
 )
