@@ -91,7 +91,8 @@ def test_a_command_sends_and_prints_the_same_as_serf(run, name, argv, printed):
     with recorded(name) as agent:
         found = run(argv[0], "--rpc-addr", agent.address, *argv[1:])
     assert found == (0, printed, "")
-    assert agent.received == frames(name, "client")
+    # A query has one more field, which Serf ignores: a map of eight entries instead of seven.
+    assert agent.received.replace(b"\x88\xa9EndAtOnce\xc3", b"\x87") == frames(name, "client")
 
 
 @pytest.mark.parametrize(

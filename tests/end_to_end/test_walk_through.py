@@ -2,15 +2,13 @@
 
 from collections.abc import Iterator
 from contextlib import closing
-from itertools import takewhile
 from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.hosts import Host
-from tests.end_to_end.pages import DOCS, Reader, blocks
+from tests.end_to_end.pages import DOCS, Reader
 from tests.end_to_end.processes import BIN
-from tests.end_to_end.shell import Shell
+from tests.end_to_end.readme import follow_the_readme
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
@@ -19,20 +17,6 @@ pytestmark = [pytest.mark.daemon, pytest.mark.long]
 def reader(tmp_path: Path) -> Iterator[Reader]:
     with closing(Reader(tmp_path)) as reader:
         yield reader
-
-
-def follow_the_readme(environment: Path, host: Host, tmp_path: Path) -> None:
-    """Run the README's cluster with the serfd of a virtual environment."""
-    make, *steps = takewhile(lambda it: "As root" not in it.before, blocks("../README.md"))
-    # What `make run` leaves behind.
-    assert make.text.startswith("make run ")
-    (tmp_path / ".venv").symlink_to(environment)
-    with closing(Shell([*host.prefix, f"--wd={tmp_path}"], tmp_path / "screen")) as shell:
-        for step in steps:
-            shell.follow(step)
-        assert "hello: failed: web3 at 127.0.0.1:7948" in (tmp_path / "web1.log").read_text()
-        assert "the handler" not in (tmp_path / "web1.log").read_text()
-        assert shell.type("jobs -r") == ""
 
 
 def test_the_plugin_logs_a_leave_a_join_and_a_failure(reader: Reader, tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 
 from tests.end_to_end.hosts import Host
 from tests.end_to_end.pages import DOCS, SAVED, blocks
-from tests.end_to_end.test_walk_through import follow_the_readme
+from tests.end_to_end.readme import follow_the_readme
 from tests.programs import require, unavailable
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long]

@@ -24,7 +24,8 @@ test ! -e "$(cat staged)"  # the directory is private
 
 before=$(systemctl show -P MainPID serfd)
 (cd / && sh -ec "$1")
-timeout 60 sh -c "until systemctl -q is-active serfd && [ \$(systemctl show -P MainPID serfd) != $before ]; do sleep 0.1; done"
+timeout 60 sh -c "while systemctl show -P MainPID serfd | grep -qx -e 0 -e $before; do sleep 0.1; done"
+timeout 60 sh -c 'until systemctl -q is-active serfd; do sleep 0.1; done'
 
 rm hold
 timeout 60 sh -c 'until [ -s result ]; do sleep 0.1; done'
