@@ -12,9 +12,11 @@ import mmap
 import os
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from importlib.machinery import ModuleSpec, SourceFileLoader
-from importlib.util import spec_from_file_location
-from types import CodeType, ModuleType
+from importlib.util import cache_from_source, spec_from_file_location
+from types import ModuleType
+from typing import NamedTuple
 
 import serfd
 
@@ -23,7 +25,7 @@ RESTART = "serfd's files have been replaced by another version; restart serfd"
 _FOLDER = os.path.dirname(os.path.abspath(serfd.__file__))
 _VERSION_FILE = os.path.join(_FOLDER, "__init__.py")
 
-type _Stamp = tuple[int, int]
+type _Stamp = tuple[int, float]
 """A file's inode, and the time of its last write."""
 
 
@@ -31,8 +33,9 @@ def hold_code() -> None:
     """Keep the code that is installed now for all later imports of this process and its forks."""
     global _held
     if _held is None:
-        _held = _HeldCode()
-        sys.meta_path.insert(0, _held)
+        with suppress(OSError):  # a file system that cannot map files must not prevent the start
+            _held = _HeldCode()
+            sys.meta_path.insert(0, _held)
 
 
 def are_replaced() -> bool:
@@ -45,6 +48,7 @@ class _HeldCode:
 
     def __init__(self) -> None:
         self._stamp = _stamp_of(_VERSION_FILE)
+        self._version = _read_version()
         files = list(_source_files())
         self._fingerprint = _fingerprint_of(files)
         self._loaders = {
@@ -59,6 +63,8 @@ class _HeldCode:
             return False
         # Installing the same code again is no upgrade. pip does so whenever it adds an extra.
         try:
+            if _read_version() != self._version:
+                return True
             is_same = _fingerprint_of(list(_source_files())) == self._fingerprint
         except OSError:  # the files are being replaced right now, or are gone
             return True
@@ -75,21 +81,48 @@ class _HeldCode:
         return spec_from_file_location(name, loader.path, loader=loader)  # type: ignore[arg-type]
 
 
+class _Mapping(NamedTuple):
+    """A file as it was when it was mapped."""
+
+    content: mmap.mmap
+    inode: int
+    written_at: float
+
+    @classmethod
+    def of(cls, path: str) -> _Mapping:
+        with open(path, "rb", buffering=0) as file:
+            status = os.fstat(file.fileno())
+            content = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ, trackfd=False)
+        return cls(content, status.st_ino, status.st_mtime)
+
+
 class _HeldFile(SourceFileLoader):
-    """Loads a module from the content that its file had when this object was made."""
+    """Loads a module from its source and its bytecode as they were when this object was made."""
 
     def __init__(self, name: str, path: str) -> None:
         super().__init__(name, path)
-        with open(path, "rb", buffering=0) as file:
-            self._content = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ, trackfd=False)
-        self._stamp = _stamp_of(path)
+        self._source = _Mapping.of(path)
+        self._bytecode: _Mapping | None = None
+        with suppress(OSError, ValueError):  # it is missing or empty; compiling costs more memory
+            self._bytecode = _Mapping.of(cache_from_source(path))
 
-    def get_code(self, fullname: str) -> CodeType:
-        inode, written_at = _stamp_of(self.path)
+    def path_stats(self, path: str) -> dict[str, float]:
+        return {"mtime": self._source.written_at, "size": len(self._source.content)}
+
+    def get_data(self, path: str) -> bytes:
+        mapping = self._source if path == self.path else self._bytecode
+        if mapping is None:
+            raise FileNotFoundError(path)
+        inode, written_at = _stamp_of(path)
         # `cp` writes to the mapped file itself. Reading past its new end would crash the process.
-        if inode == self._stamp[0] and written_at != self._stamp[1]:
-            raise ImportError(RESTART, name=fullname)
-        return self.source_to_code(self._content[:], self.path)
+        if inode == mapping.inode and written_at != mapping.written_at:
+            raise ImportError(RESTART, name=self.name)
+        content = mapping.content[:]
+        mapping.content.madvise(mmap.MADV_DONTNEED)
+        return content
+
+    def set_data(self, path: str, data: object, *, _mode: int = 0) -> None:
+        """Store no bytecode, because the folder belongs to the other version."""
 
 
 _held: _HeldCode | None = None
@@ -103,18 +136,20 @@ def _source_files(
         stem, suffix = os.path.splitext(entry.name)
         if not stem.isidentifier() or stem == "__pycache__":
             continue
-        if suffix == ".py":
+        if suffix == ".py" and entry.is_file():
             yield (package if stem == "__init__" else f"{package}.{stem}"), entry
         elif not suffix and entry.is_dir():
             yield from _source_files(entry.path, f"{package}.{stem}")
 
 
 def _fingerprint_of(files: Sequence[tuple[str, os.DirEntry[str]]]) -> int:
-    """Return what tells two builds apart, even with one version number, without reading them."""
-    with open(_VERSION_FILE, "rb") as version_file:
-        version = version_file.read()
-    sizes = frozenset((name, file.stat().st_size) for name, file in files)
-    return hash((version, sizes))
+    """Return what tells two builds with one version number apart, without reading them."""
+    return hash(frozenset((name, file.stat().st_size) for name, file in files))
+
+
+def _read_version() -> bytes:
+    with open(_VERSION_FILE, "rb") as file:
+        return file.read()
 
 
 def _stamp_of(path: str) -> _Stamp:
@@ -123,4 +158,4 @@ def _stamp_of(path: str) -> _Stamp:
         status = os.stat(path)
     except OSError:
         return 0, 0
-    return status.st_ino, status.st_mtime_ns
+    return status.st_ino, status.st_mtime

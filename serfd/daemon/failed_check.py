@@ -7,8 +7,6 @@ the check also covers settings that only a start applies, and a refused reload m
 
 A check that crashes, or that systemd kills after its timeout, can tell nothing. So the check has a
 child process, which does nothing but wait for its end, and tells the daemon in its place.
-
-`upgrade_check` tells the daemon in the same way why the Debian package has not restarted it.
 """
 
 import atexit
@@ -21,6 +19,8 @@ from pathlib import Path
 from serfd.base.errors import ConfigError, DropInsRefused, SerfdError
 
 _FILE = "refused-reload"
+_UPGRADE_FILE = "refused-upgrade"
+"""The Debian package's rule for needrestart names it too."""
 _NO_VERDICT = "serfd --check has crashed or timed out; the unit's journal has the details"
 
 _dismissals: list[Callable[[], object]] = []
@@ -70,6 +70,21 @@ def tell_daemon(why: str) -> None:
         with suppress(OSError):
             path.write_text(why, encoding="utf-8", errors="backslashreplace")
             os.kill(pid, signal.SIGHUP)
+
+
+def refuse_upgrade(why: str) -> None:
+    """Do as `tell_daemon` does, and mark the daemon as one that the package could not restart."""
+    path = runtime_file(_UPGRADE_FILE)
+    if path is not None:
+        with suppress(OSError):
+            path.write_bytes(b"")
+    tell_daemon(why)
+
+
+def is_upgrade_refused() -> bool:
+    """Whether `refuse_upgrade` has marked this daemon. The unit deletes the mark when it ends."""
+    path = runtime_file(_UPGRADE_FILE)
+    return path is not None and os.path.exists(path)
 
 
 def raise_if_told() -> None:

@@ -42,7 +42,7 @@ def variables_for(files: Sequence[str]) -> Callable[[str], str | None]:
     Only a variable that is asked for causes any work. The function raises ConfigError if the unit
     cannot tell.
     """
-    of_unit = cache(_variables_of_unit)
+    of_unit = cache(variables_of_unit)
 
     def variable(name: str) -> str | None:
         # There is a pid only in the check of `systemctl reload`: that of the running daemon.
@@ -88,7 +88,7 @@ def variables_of_process(pid: int) -> dict[str, str]:
     return dict(re.findall(r"([^\0=]+)=([^\0]*)", os.fsdecode(content)))
 
 
-def _variables_of_unit() -> dict[str, str]:
+def variables_of_unit() -> dict[str, str]:
     """Return what `Environment=` and `EnvironmentFile=` will give the unit at its next start."""
     shown = ask_systemd(*_SHOW)
     variables = {}

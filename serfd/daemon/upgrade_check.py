@@ -8,20 +8,22 @@ problem.
 A check in root's shell would not do. The unit may have other arguments, variables or credentials
 than the manual's, and plugins must not read the daemon's files as root in an unattended upgrade.
 So this program starts itself again as the daemon's user and with its view of the files, and then
-runs `serfd --check` with the daemon's arguments and variables.
+runs `serfd --check` with the daemon's arguments and variables. An operator may have prepared the
+upgrade with further variables in the unit, so the check gets those too.
 """
 
 import base64
+import json
 import os
 import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from serfd.base.errors import EXIT_DROP_INS
+from serfd.base.errors import EXIT_DROP_INS, ConfigError
 from serfd.daemon import failed_check
-from serfd.daemon.packaged_unit import CONFIG_DIR
-from serfd.daemon.unit_variables import variables_of_process
+from serfd.daemon.packaged_unit import CONFIG_DIR, has_systemd
+from serfd.daemon.unit_variables import variables_of_process, variables_of_unit
 
 CHECK_TIME_MAX = 300.0
 """Seconds after which a check counts as failed, so that no plugin can hold up the upgrade."""
@@ -36,12 +38,17 @@ _NAMESPACES = {"mnt": "--mount", "net": "--net"}
 def main(pid: int, *, is_daemons_user: bool) -> int:
     """Check the configuration of the daemon `pid`; return the exit status."""
     if is_daemons_user:
-        return _check(pid)
+        return _check(pid, variables_of_process(pid) | json.load(sys.stdin))
+    try:
+        next_variables = variables_of_unit() if has_systemd() else {}  # only root may read them
+    except ConfigError as error:
+        print(error, file=sys.stderr)
+        return 1
     program = [sys.executable, "-I", "-m", __spec__.name, str(pid), _AS_DAEMON]
     # The daemon's user gets neither root's terminal nor root's variables.
     ended = subprocess.run(
         [*_entering(pid), *_dropping_privileges(pid), *program],
-        stdin=subprocess.DEVNULL,
+        input=json.dumps(next_variables).encode(),
         capture_output=True,
         env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"},
         start_new_session=True,
@@ -84,23 +91,24 @@ def _dropping_privileges(pid: int) -> list[str]:
     return command
 
 
-def _check(pid: int) -> int:
-    variables = variables_of_process(pid)
+def _check(pid: int, variables: dict[str, str]) -> int:
     words = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).rstrip("\0").split("\0")
     why = _why_refused([f"{sys.prefix}/bin/serfd", *check_arguments(words)], variables)
     if not why:
         return 0
     os.environ["MAINPID"] = str(pid)
     os.environ["RUNTIME_DIRECTORY"] = variables.get("RUNTIME_DIRECTORY", "")
-    failed_check.tell_daemon(f"{why} (so the package has not restarted serfd)")
+    # 0.18.0 shows this as a failed reload, whose remedy is another reload.
+    failed_check.refuse_upgrade(f"{why} (the package has not restarted serfd; do so after the fix)")
     return 1
 
 
 def check_arguments(command_line: Sequence[str]) -> list[str]:
     """Return the arguments that check the settings of a daemon with this command line."""
-    # If the daemon could not change its command line, that begins with Python.
-    names = enumerate(map(os.path.basename, command_line))
-    program = next((place for place, name in names if name in _PROGRAMS), None)
+    names = [os.path.basename(word) for word in command_line]
+    # If the daemon could not change its command line, that begins with Python and its options.
+    candidates = names if names[0].startswith("python") else names[:1]
+    program = next((place for place, name in enumerate(candidates) if name in _PROGRAMS), None)
     if program is None:  # the unit's main process is a wrapper
         return ["--check", "--config-dir", CONFIG_DIR]
     arguments = []

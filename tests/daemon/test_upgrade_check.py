@@ -16,7 +16,7 @@ KEY = "A" * 43 + "="
         ("serf agent -config-dir=/etc/serf stray", "agent --check -config-dir=/etc/serf stray"),
         ("serfd -encrypt=* --tag a=*", f"--check --encrypt={KEY} --tag a=*"),
         ("serfd --encrypt * --node *", f"--check --encrypt {KEY} --node *"),
-        ("/bin/sh /usr/local/bin/start-cluster now", "--check --config-dir /etc/serfd"),
+        ("runuser -u serfd start-cluster /etc/serfd", "--check --config-dir /etc/serfd"),
     ],
 )
 def test_the_check_gets_the_daemons_own_arguments(command_line, arguments):

@@ -1,5 +1,6 @@
 """A daemon whose files an upgrade has replaced, until its restart."""
 
+import compileall
 import os
 import shutil
 import signal
@@ -45,10 +46,13 @@ def stop():
 class Installation:
     """A copy of serfd as a wheel has it, and a daemon that runs from there."""
 
-    def __init__(self, agents, folder):
+    def __init__(self, agents, folder, *, has_bytecode=False):
         self.folder = folder
         self.package = folder / "site/serfd"
         self.install()
+        if has_bytecode:
+            compileall.compile_dir(self.package, quiet=1)
+        (self.package / "dangling.py").symlink_to("missing.py")
         (folder / "plugins.d").mkdir()
         (folder / "plugins.d/mine.py").write_text(PLUGIN)
         config = {
@@ -62,11 +66,13 @@ class Installation:
 
     def install(self):
         shutil.rmtree(self.package, ignore_errors=True)
-        shutil.copytree(SOURCE / "serfd", self.package, copy_function=shutil.copyfile)
+        shutil.copytree(SOURCE / "serfd", self.package, ignore=shutil.ignore_patterns("*.pyc"))
         shutil.copytree(SOURCE / "plugins", self.package / "bundled_plugins")
 
     def upgrade(self):
         """Replace each module by one that fails, as dpkg and pip replace files."""
+        for folder in list(self.package.rglob("__pycache__")):
+            shutil.rmtree(folder)
         for file in list(self.package.rglob("*.py")):
             file.unlink()
             file.write_text("raise SystemError('this is another version')\n")
@@ -89,7 +95,9 @@ def installed(agents, tmp_path):
     return Installation(agents, tmp_path)
 
 
-def test_status_deliveries_a_wait_a_drain_and_the_stop_work(installed):
+@pytest.mark.parametrize("has_bytecode", [False, True])
+def test_status_deliveries_a_wait_a_drain_and_the_stop_work(agents, tmp_path, has_bytecode):
+    installed = Installation(agents, tmp_path, has_bytecode=has_bytecode)
     installed.upgrade()
     assert f"Note: {RESTART}" in installed.ctl("status")
     assert "1 of 1 members answered" in installed.ctl("status", "-all")
@@ -117,6 +125,7 @@ def test_a_plugin_whose_process_ends_waits_for_the_restart(installed):
     installed.upgrade()
     os.kill(pid, signal.SIGKILL)
     until("the plugin says why it fails", lambda: RESTART in installed.ctl("plugins", status=None))
+    assert "serfctl reload" not in installed.ctl("status", status=None)
     installed.ctl("event", "note", "kept")
     installed.install()
     installed.daemon.signal(signal.SIGUSR2)
@@ -138,7 +147,8 @@ def test_a_reload_works_unless_it_needs_the_old_files(installed):
 
     installed.append_to_config("plugins.dns = {}\n")
     assert f"plugin 'dns': {RESTART}" in installed.ctl("reload", status=1)
-    assert "another version'" not in installed.daemon.log()
+    assert "restart serfd as soon as" in installed.ctl("status", status=None)
+    assert "SystemError" not in installed.daemon.log()
 
 
 def test_installing_the_same_code_again_needs_no_restart(installed):
@@ -151,18 +161,20 @@ def test_installing_the_same_code_again_needs_no_restart(installed):
 
 
 def test_files_that_were_overwritten_in_place_ask_for_a_restart(installed):
-    for file in installed.package.rglob("*.py"):
+    for file in installed.package.rglob("*.py*"):
         file.write_text("")
     assert RESTART in installed.ctl("deliveries", status=None)
     installed.ctl("members")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the package's scripts run as root")
-def test_a_failed_check_of_the_new_version_is_listed_until_the_restart(installed):
+@pytest.mark.parametrize("version", ["999.0", serfd.__version__])
+def test_a_failed_check_of_the_new_version_is_listed_until_the_restart(installed, version):
     check = [sys.executable, "-I", "-m", "serfd.daemon.upgrade_check", str(installed.daemon.pid)]
     version_file = installed.package / "__init__.py"
+    text = version_file.read_text()
     version_file.unlink()
-    version_file.write_text('__version__ = "999.0"\n')
+    version_file.write_text(text.replace(serfd.__version__, version))
     assert subprocess.run(check).returncode == 0
     assert "check has failed" not in installed.ctl("status")
 
