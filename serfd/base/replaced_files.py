@@ -24,6 +24,8 @@ RESTART = "serfd's files have been replaced by another version; restart serfd"
 
 _FOLDER = os.path.dirname(os.path.abspath(serfd.__file__))
 _VERSION_FILE = os.path.join(_FOLDER, "__init__.py")
+_NEVER_IMPORTED = ("serfd.bundled_plugins", "serfd.ctl", "serfd.sim", "serfd.testing")
+"""Packages that neither a daemon nor a plugin's process imports by these names."""
 
 type _Stamp = tuple[int, float]
 """A file's inode, and the time of its last write."""
@@ -49,13 +51,12 @@ class _HeldCode:
     def __init__(self) -> None:
         self._stamp = _stamp_of(_VERSION_FILE)
         self._version = _read_version()
-        files = list(_source_files())
-        self._fingerprint = _fingerprint_of(files)
-        self._loaders = {
-            name: _HeldFile(name, file.path)
-            for name, file in files
-            if name not in sys.modules and file.stat().st_size  # an empty file cannot be mapped
-        }
+        self._fingerprint = _fingerprint()
+        self._loaders: dict[str, _HeldFile] = {}
+        for name, file in _source_files():
+            if name not in sys.modules and not name.startswith(_NEVER_IMPORTED):
+                with suppress(ValueError):  # an empty file cannot be mapped
+                    self._loaders[name] = _HeldFile(name, file.path)
 
     def is_replaced(self) -> bool:
         stamp = _stamp_of(_VERSION_FILE)
@@ -65,7 +66,7 @@ class _HeldCode:
         try:
             if _read_version() != self._version:
                 return True
-            is_same = _fingerprint_of(list(_source_files())) == self._fingerprint
+            is_same = _fingerprint() == self._fingerprint
         except OSError:  # the files are being replaced right now, or are gone
             return True
         if is_same:
@@ -142,9 +143,9 @@ def _source_files(
             yield from _source_files(entry.path, f"{package}.{stem}")
 
 
-def _fingerprint_of(files: Sequence[tuple[str, os.DirEntry[str]]]) -> int:
+def _fingerprint() -> int:
     """Return what tells two builds with one version number apart, without reading them."""
-    return hash(frozenset((name, file.stat().st_size) for name, file in files))
+    return sum(hash((name, file.stat().st_size)) for name, file in _source_files())
 
 
 def _read_version() -> bytes:
