@@ -387,6 +387,15 @@ def test_a_client_may_ask_for_the_end_without_a_delay(connect, cluster, clock):
     assert client.received() == [OK, *record("n2", "response", b"0.5"), *record("", "done")]
 
 
+def test_the_end_of_a_wait_follows_its_result_without_a_delay(connect, cluster, clock):
+    client = connect()
+    client.ask("event-and-wait", {"Name": "deploy", "Timeout": 10**10})
+    cluster.run(5)
+    clock.advance(0)
+    (_, result), (_, end) = pairs(client.received()[-4:])
+    assert (result["Type"], end["Type"]) == ("result", "done")
+
+
 def test_a_query_that_ends_immediately_is_replied_to_first(connect, cluster, clock):
     client = connect()
     client.ask("query", {"Timeout": -1})

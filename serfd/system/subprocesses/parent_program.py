@@ -34,8 +34,8 @@ the arguments of `_Parent._start`."""
 CUT_OFF = "cut off"
 """The daemon is about to end the script."""
 RELEASE = "release"
-"""The daemon has finished with the script's output. Until then the parent holds it open, even after
-the script's end, for what the script has left in the background."""
+"""Lists the runs with whose output the daemon has finished. Until then the parent holds it open,
+even after the script's end, for what the script has left in the background."""
 
 # To the daemon:
 STARTED = "started"
@@ -209,13 +209,14 @@ class _Parent:
                     _, outputs = self._outputs.popitem()
                     _discard(outputs)
                 return
-            kind, number, _ = marshal.loads(message)
+            kind, number, value = marshal.loads(message)
             if kind == START:
                 self._take_request(number, memoryview(attached[0][2]).cast("i").tolist())
             elif kind == CUT_OFF:
                 self._cut_off(number)
             else:
-                _close_all(self._outputs.pop(number, []))
+                for released in value:
+                    _close_all(self._outputs.pop(released, []))
 
     def _cut_off(self, number: int) -> None:
         for script in self._scripts.values():

@@ -27,6 +27,8 @@ from serfd.system.subprocesses.own_files import keep_from_forks
 ERROR_SIZE_MAX = 1024
 """Bytes that are logged of what a script parent has printed before its death; the last ones."""
 _PIPE_SIZE = 65536
+_RELEASES_MAX = 500
+"""The most numbers in one message, which must fit into `MESSAGE_MAX`."""
 
 _STARTER = b"""
 import marshal, sys
@@ -100,11 +102,11 @@ class Ticket(NamedTuple):
 
     def cut_off(self) -> None:
         """Keep the status from being stored. Call this before you signal the script."""
-        self.connection.tell(parent_program.CUT_OFF, self.number)
+        self.connection.cut_off(self.number)
 
     def release(self) -> None:
         """Let the parent close the script's output, or a writer could hang at a full pipe."""
-        self.connection.tell(parent_program.RELEASE, self.number)
+        self.connection.release(self.number)
 
 
 class ScriptParent:
@@ -149,6 +151,7 @@ class _Connection:
         self._numbers = itertools.count()
         self._listeners: dict[int, Listener] = {}
         self._starting: set[int] = set()
+        self._released: list[int] = []
         self._socket, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         weakref.finalize(self, self._socket.close)
         self._socket.setblocking(False)  # noqa: FBT003
@@ -179,9 +182,26 @@ class _Connection:
         self._reactor.addReader(self)
         return Ticket(self, number)
 
-    def tell(self, kind: str, number: int) -> None:
-        with suppress(OSError):  # the process has died, so it stores and holds nothing
-            self._socket.send(marshal.dumps((kind, number, None)))
+    def cut_off(self, number: int) -> None:
+        with suppress(OSError):  # the process has died, and stores nothing
+            self._socket.send(marshal.dumps((parent_program.CUT_OFF, number, None)))
+
+    def release(self, number: int) -> None:
+        """Send this later, with others: single messages could fill the socket, and block starts."""
+        self._released.append(number)
+        self._reactor.addWriter(self)
+
+    def doWrite(self) -> None:
+        numbers = self._released[:_RELEASES_MAX]
+        try:
+            self._socket.send(marshal.dumps((parent_program.RELEASE, 0, numbers)))
+        except BlockingIOError:
+            return
+        except OSError:  # the process has died, and holds nothing
+            pass
+        del self._released[:_RELEASES_MAX]
+        if not self._released:
+            self._reactor.removeWriter(self)
 
     def fileno(self) -> int:
         return self._socket.fileno()

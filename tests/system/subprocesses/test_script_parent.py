@@ -183,7 +183,25 @@ def test_one_parent_serves_all_scripts_and_keeps_none_of_their_files(host):
     host.let_go()
     assert host.result(waiting).status == 0
     standard_streams = {"0", "1", "2"}
-    until("it has closed them", lambda: set(os.listdir(f"/proc/{parent}/fd")) == standard_streams)
+    host.until(lambda: set(os.listdir(f"/proc/{parent}/fd")) == standard_streams)
+
+
+def test_many_runs_that_end_while_the_parent_stalls_block_no_start_and_are_all_released(host):
+    parent = host.parent_pid()
+    waiting = host.start_waiting(lane="members")
+    connection = host.parent._connection
+    os.kill(parent, signal.SIGSTOP)
+    try:
+        for number in range(1000, 3000):  # as at the ends of that many runs
+            script_parent.Ticket(connection, number).release()
+        script_parent.Ticket(connection, 1).release()  # the run that waits
+        later = host.start("true")
+    finally:
+        os.kill(parent, signal.SIGCONT)
+    assert host.result(later).status == 0
+    host.until(lambda: set(os.listdir(f"/proc/{parent}/fd")) == {"0", "1", "2"})
+    host.let_go()
+    assert host.result(waiting).status == 0
 
 
 def test_a_script_inherits_the_daemons_present_directory_and_umask(host, monkeypatch):

@@ -30,7 +30,7 @@ PAUSE_MAX = 2.0
 EARLY_PAUSE_MIN = 0.01
 """In a small cluster, the pause is half of the time waited, from this up to `PAUSE_MIN`."""
 EARLY_MEMBERS_MAX = 32
-"""The size up to which a cluster is small. The early rounds can triple the packets of a wait."""
+"""The size up to which a cluster is small. Early rounds cost up to five times the packets."""
 
 _LOST = "the event may have reached nobody, because this member was out of touch"
 _RESENT = "the event was sent again after the join, and the wait does not follow that copy"
