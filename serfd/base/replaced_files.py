@@ -59,25 +59,19 @@ class _HeldCode:
                     self._loaders[name] = _HeldFile(name, file.path)
 
     def is_replaced(self) -> bool:
-        stamp = _stamp_of(_VERSION_FILE)
-        if stamp == self._stamp:
+        if _stamp_of(_VERSION_FILE) == self._stamp:
             return False
         # Installing the same code again is no upgrade. pip does so whenever it adds an extra.
         try:
-            if _read_version() != self._version:
-                return True
-            is_same = _fingerprint() == self._fingerprint
+            return _read_version() != self._version or _fingerprint() != self._fingerprint
         except OSError:  # the files are being replaced right now, or are gone
             return True
-        if is_same:
-            self._stamp = stamp
-        return not is_same
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         loader = self._loaders.get(name)
-        if loader is None or not self.is_replaced():
+        if loader is None or not (loader.has_lost_its_file() or self.is_replaced()):
             return None
         return spec_from_file_location(name, loader.path, loader=loader)  # type: ignore[arg-type]
 
@@ -106,6 +100,10 @@ class _HeldFile(SourceFileLoader):
         self._bytecode: _Mapping | None = None
         with suppress(OSError, ValueError):  # it is missing or empty; compiling costs more memory
             self._bytecode = _Mapping.of(cache_from_source(path))
+
+    def has_lost_its_file(self) -> bool:
+        inode, _ = _stamp_of(self.path)
+        return inode != self._source.inode
 
     def path_stats(self, path: str) -> dict[str, float]:
         return {"mtime": self._source.written_at, "size": len(self._source.content)}

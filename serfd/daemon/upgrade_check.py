@@ -39,11 +39,7 @@ def main(pid: int, *, is_daemons_user: bool) -> int:
     """Check the configuration of the daemon `pid`; return the exit status."""
     if is_daemons_user:
         return _check(pid, variables_of_process(pid) | json.load(sys.stdin))
-    try:
-        next_variables = variables_of_unit() if has_systemd() else {}  # only root may read them
-    except ConfigError as error:
-        print(error, file=sys.stderr)
-        return 1
+    next_variables = _next_variables()
     program = [sys.executable, "-I", "-m", __spec__.name, str(pid), _AS_DAEMON]
     # The daemon's user gets neither root's terminal nor root's variables.
     ended = subprocess.run(
@@ -56,6 +52,15 @@ def main(pid: int, *, is_daemons_user: bool) -> int:
     )
     sys.stderr.buffer.write(ended.stderr)
     return ended.returncode
+
+
+def _next_variables() -> dict[str, str]:
+    """Return the unit's variables for the next start, which only root may be able to read."""
+    try:
+        return variables_of_unit() if has_systemd() else {}
+    except ConfigError as error:
+        print(f"serfd: {error}; checking with the daemon's variables", file=sys.stderr)
+        return {}
 
 
 def _entering(pid: int) -> list[str]:

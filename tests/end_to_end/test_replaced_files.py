@@ -160,6 +160,16 @@ def test_installing_the_same_code_again_needs_no_restart(installed):
     assert "Succeeded" in installed.ctl("event", "-wait", "x")
 
 
+def test_a_build_with_the_same_version_and_sizes_is_not_mixed_in(installed):
+    for file in list(installed.package.rglob("*.py")):
+        if file.name != "__init__.py" and file.is_file():
+            size = file.stat().st_size
+            file.unlink()
+            file.write_text("?" * size)
+    assert "Succeeded" in installed.ctl("event", "-wait", "deploy")
+    installed.ctl("deliveries")
+
+
 def test_files_that_were_overwritten_in_place_ask_for_a_restart(installed):
     for file in installed.package.rglob("*.py*"):
         file.write_text("")
