@@ -80,10 +80,17 @@ def test_with_once_a_member_without_a_route_leaves_its_posts_to_another(start, s
     switch.hosts[0].ip(f"route add unreachable {RECEIVER}/32")
     first, second = (start(number, webhook=webhook(receiver, once=True)) for number in (1, 2))
     all_see_exactly([first, second], {"n1": "alive", "n2": "alive"})
-    deploy(first, "v1", "v2", "v3")
-    expected = [("v1", "n2"), ("v2", "n2"), ("v3", "n2")]
-    until_is("the posts", lambda: posts(receiver), expected, limit=120)
-    assert "No route to host" in first.log()
+    expected = []
+
+    def tries_three_events():
+        versions = [f"v{len(expected) + number}" for number in (1, 2, 3)]
+        deploy(first, *versions)
+        expected.extend((version, "n2") for version in versions)
+        until_is("the posts", lambda: posts(receiver), expected, limit=120)
+        return "No route to host" in first.log()
+
+    # On a busy machine, n2 may claim all three before n1 claims one.
+    until("n1 has tried a post", tries_three_events, limit=240)
 
 
 def test_the_first_host_starts_no_second_copy_after_its_restart(start, switch, tmp_path):
