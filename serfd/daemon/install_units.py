@@ -9,6 +9,7 @@ from pathlib import Path
 from serfd.base.errors import SerfdError
 from serfd.base.installation import is_debian_package
 from serfd.daemon.packaged_unit import has_systemd
+from serfd.system.storage import atomic_file
 
 UNIT_DIR = Path("/etc/systemd/system")
 
@@ -48,11 +49,12 @@ def _install(path: Path, text: str) -> str:
     # systemd ignores files with these two suffixes.
     new = path.with_name(f"{path.name}.new")
     old = path.with_name(f"{path.name}.old")
-    with new.open("wb") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file)
-    new.chmod(0o644)  # whatever the umask
+    descriptor = atomic_file.create(str(new), 0o644)
+    assert descriptor is not None
+    try:
+        atomic_file.write_synced(descriptor, content)
+    finally:
+        os.close(descriptor)
     if exists:  # an operator may have edited it
         old.unlink(missing_ok=True)
         os.link(path, old, follow_symlinks=False)

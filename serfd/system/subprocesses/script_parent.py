@@ -159,7 +159,8 @@ class _Connection:
         # Nobody reads this pipe while the process lives, so a write must fail rather than block.
         self._errors, their_errors = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         weakref.finalize(self, os.close, self._errors)
-        with theirs, open(their_errors, "wb", buffering=0):
+        with theirs, ExitStack() as passed_on:
+            passed_on.callback(os.close, their_errors)
             _start_program(reactor, connection=theirs.fileno(), errors=their_errors)
 
     def check_not_starting(self, pid_file: str) -> None:
