@@ -121,7 +121,8 @@ def parent_of(pid):
 
 def has_ended(pid):
     with suppress(OSError):
-        return stat_fields(pid)[STATE] == b"Z"
+        # The files of a zombie stay open until its other threads have ended too.
+        return stat_fields(pid)[STATE] == b"Z" and len(os.listdir(f"/proc/{pid}/task")) == 1
     return True
 
 
