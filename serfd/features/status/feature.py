@@ -12,6 +12,7 @@ from serfd.config.settings import Config
 from serfd.features.services.drain.feature import DrainFeature
 from serfd.features.services.feature import ServicesFeature
 from serfd.features.status.changed_files import ChangedFiles
+from serfd.features.status.overview.delivery_orders import DeliveryOrders
 from serfd.features.status.overview.delivery_survey import DeliverySurvey
 from serfd.features.status.overview.event_survey import EventSurvey
 from serfd.features.status.overview.event_wait import EventWait
@@ -32,6 +33,7 @@ class StatusFeature(Feature):
         self.overview = Overview(agent, ServicesFeature.of(agent).registry)
         self.event_survey = EventSurvey(agent, shares_stderr=config.share_stderr)
         self.delivery_survey = DeliverySurvey(agent, self.event_survey)
+        self._delivery_orders = DeliveryOrders(agent, self.event_survey)
         self.problem_feed = ProblemFeed(agent, agent.signs)
         self.changed_files = ChangedFiles(agent, config)
 
@@ -55,7 +57,8 @@ class StatusFeature(Feature):
             self.overview,
             examine=lambda member, progress: self.examine(member, progress),
         )
-        return {**on_problems, **event_commands(self.event_survey, self.delivery_survey)}
+        on_events = event_commands(self.event_survey, self.delivery_survey, self._delivery_orders)
+        return {**on_problems, **on_events}
 
     @hookimpl
     def declare_unloaded(self, plugins: Sequence[str]) -> None:

@@ -10,10 +10,11 @@ from serfd.events import is_notice
 from serfd.plugin_host.delivery.context import DeliveryContext
 from serfd.plugin_host.delivery.keeping import has_stand_ins
 from serfd.plugin_host.delivery.option import Option
-from serfd.plugin_host.delivery.row import TOO_OLD, Row
+from serfd.plugin_host.delivery.row import Row
 
 REMOVED = "not run: a reload has removed its plugin"
 STOPPED = "not run: serfd has stopped while it waited"
+_BEFORE_RESTART = "it is from before a restart"
 
 log = logging.getLogger("serfd.hooks.runner")
 
@@ -67,7 +68,7 @@ def _report_dropped(context: DeliveryContext, option: Option, rows: list[Row]) -
         if not (plugin.traits.takes_resync or has_stand_ins(plugin)):  # nothing makes up for them
             for row in rows:
                 if row.handlers:
-                    context.table.give_up(row, STOPPED, "not run", TOO_OLD)
+                    context.table.give_up(row, STOPPED, "not run", _BEFORE_RESTART)
     elif option.has_heirs_for(rows):
         log.info("plugin %s: stopping, %d events are left to other members", plugin.name, len(rows))
     else:

@@ -106,6 +106,8 @@ class Schedule:
     def _awaited(self, lane: Lane, first: Row) -> str:
         if lane.row is not None:
             return self._option.awaited(first)
+        if self._context.is_removed:
+            return "its plugin, which is not loaded"
         if self._context.state() not in DELIVERING:
             return "the plugin to start"
         return self._option.awaited(first) or lane.wait.reason
