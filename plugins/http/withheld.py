@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from serfd.hooks import HistoryEntry, HttpAnswer, PluginStats
-from serfd.hooks._bundled import HIDDEN, withhold_errors
+from serfd.hooks._bundled import HIDDEN, LINE_MARK, withhold_errors
 
 from .access import Caller, Right
 from .router import Refused
@@ -26,6 +26,8 @@ _PUBLIC_HISTORY: Final = frozenset({
 """The kinds of history entries that no handler or job writes. A plugin may invent any other."""
 _SCRIPT_OUTPUT = re.compile(r"\A([^']*[\]:] '.*?': ).*", re.DOTALL)
 """Matches a line of the log that quotes what a script or a resource's command has printed."""
+_PROGRAM_OUTPUT = re.compile(rf"({LINE_MARK}|characters omitted\)\n *).*")
+"""Matches what a plugin's program has printed, and a line whose mark a cut may have removed."""
 _RUN = re.compile(r"/v1/[^/]+/runs/[0-9a-f]{16}")
 """Matches the path at which the plugin `runner`, under any name, shows a run."""
 
@@ -84,5 +86,6 @@ def plugin_answer_for(caller: Caller, path: str, answer: HttpAnswer | None) -> H
 
 
 def without_script_output(line: str) -> str:
-    """Return a line of the log without what a script has printed."""
+    """Return a line of the log without what a script or a plugin's program has printed."""
+    line = _PROGRAM_OUTPUT.sub(lambda found: found[1] + HIDDEN, line)
     return _SCRIPT_OUTPUT.sub(lambda found: found[1] + HIDDEN, line)

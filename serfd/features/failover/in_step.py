@@ -20,6 +20,7 @@ from twisted.internet import defer
 from serfd.agent.view.may_act import is_usual_distrust, may_be_cut_off
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.base.problems import NodeProblem, ProblemSet
+from serfd.base.program_output import last_line_behind
 from serfd.base.text import error_message, is_printable
 from serfd.config.redaction import redacted
 from serfd.events import Instance, Member, Status
@@ -265,7 +266,8 @@ class InStep:
         self._calls = SerialCalls(agent, name, function)
         self._problems = ProblemSet(agent.report_problem)
         self._failures_in_a_row = 0
-        self._logged_error_types: set[type[BaseException]] = set()
+        self._logged_errors: dict[type[BaseException], str] = {}
+        """The types of the errors that the log has, each with its program's last line, if any."""
         """Since the last success."""
         self._remedy = _remedy(
             self._label, has_quorum=quorum is not None, gives_up=give_up_after > 0
@@ -379,7 +381,7 @@ class InStep:
     def _end_failure(self) -> None:
         self._problems.set("failure", None)
         self._failures_in_a_row = 0
-        self._logged_error_types = set()
+        self._logged_errors = {}
 
     async def _run(self) -> float | None:
         """Make one attempt and report its outcome; return the seconds until the next, if any."""
@@ -476,8 +478,11 @@ class InStep:
             self._agent.failed(why)
             self._agent.metrics.count("failures")
             plugin = self._agent.plugin
-            if type(error) not in self._logged_error_types:
-                self._logged_error_types.add(type(error))
+            printed = last_line_behind(error)
+            if printed:
+                remedy = f"see the program's output in the log; {remedy}"
+            if self._logged_errors.get(type(error)) != printed:
+                self._logged_errors[type(error)] = printed
                 log.error(
                     "plugin %s: %s; serfd keeps trying, and logs the traceback at DEBUG",
                     plugin,

@@ -9,6 +9,7 @@ from typing import Final
 
 from twisted.python.failure import Failure
 
+from serfd.base.program_output import output_behind
 from serfd.base.text import error_message, escape_line, escape_lines
 from serfd.config.outside_secrets import without_outside_secrets
 from serfd.config.redaction import redacted
@@ -64,7 +65,8 @@ def line_of(record: logging.LogRecord) -> str:
         if len(text) > _SURELY_SHORT or not text.isprintable():
             text = _cut(escape_line(text[:LINE_SIZE_MAX]), text)
         line = f"{_stamp(int(record.created))} [{level_name(record.levelno)}] {text}"
-        details = details_of(record) if record.exc_info or "details" in record.__dict__ else ""
+        has_details = record.exc_info or "details" in record.__dict__ or "cause" in record.__dict__
+        details = details_of(record) if has_details else ""
         if details:
             indented = f"\n{escape_lines(details)}".replace("\n", "\n    ")
             line += _without_middle(indented)
@@ -90,7 +92,10 @@ def json_of(record: logging.LogRecord) -> str:
 
 
 def details_of(record: logging.LogRecord) -> str:
-    """Return the lines below a record's text: its traceback, or the details it was logged with."""
+    """Return the lines below a record's text: its traceback, or the details it was logged with.
+
+    If it names an error as its `details` or `cause`, the output of a failed program follows.
+    """
     if record.exc_info:
         try:
             text = logging.Formatter().formatException(record.exc_info)
@@ -99,6 +104,9 @@ def details_of(record: logging.LogRecord) -> str:
     else:
         details = record.__dict__.get("details", "")
         text = details.getTraceback() if isinstance(details, Failure) else error_message(details)
+        output = _output_behind(details or record.__dict__.get("cause"))
+        if output not in text:
+            text = f"{text}\n{output}".lstrip("\n")
     return _without_middle(redacted(text).rstrip("\n"))
 
 
@@ -128,6 +136,12 @@ def message_of(record: logging.LogRecord) -> str:
         if isinstance(value, _ERRORS):
             return redacted(text)
     return redacted(text) if record.exc_info or "details" in record.__dict__ else text
+
+
+def _output_behind(logged: object) -> str:
+    error = logged.value if isinstance(logged, Failure) else logged
+    output = output_behind(error) if isinstance(error, BaseException) else None
+    return "" if output is None else str(output)
 
 
 def _cut(escaped: str, text: str) -> str:

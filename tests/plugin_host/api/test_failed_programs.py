@@ -7,10 +7,11 @@ import pytest
 
 from serfd.hooks import ProcessResult, Seconds
 from serfd.plugin_host.api.failed_programs import check_result
+from tests.features.status.overview.waiting import Client
 
 pytestmark = pytest.mark.usefixtures("both_modes")
 
-FAILS = "['sh', '-c', 'echo no space >&2; exit 7', 'secret']"
+FAILS = "['sh', '-c', 'echo no space >&2; exit 7', 'hunter2']"
 
 
 @pytest.fixture
@@ -49,10 +50,76 @@ def test_a_failure_that_the_plugin_takes_in_any_way_is_not_logged(run):
     assert ("status 7" in log, "awaited" in log, error) == (True, False, "")
 
 
-def test_check_fails_the_hook_and_only_the_log_has_the_output(run):
+def test_check_fails_the_hook_and_the_last_error_lacks_the_output(run):
     log, error = run(f"await agent.run(['true'], check=True)\nawait agent.run({FAILS}, check=True)")
     assert error == "user_event('go'): ProgramFailed: sh: exit status 7"
-    assert "ProgramOutput: no space" in log
+    assert "ProgramOutput: it printed: no space" in log
+
+
+@pytest.mark.parametrize("call", ["agent.run({})", "agent.run({}, check=True)"])
+def test_the_log_has_the_output_although_nothing_awaits_the_program(run, call):
+    log, error = run(call.format(FAILS))
+    assert (log.count("it printed: no space"), "no space" in error) == (1, False)
+
+
+def test_the_output_lacks_arguments_that_may_be_secret(run):
+    argv = "['sh', '-c', 'echo no $1 at https://a.example/T0P >&2; exit 7', '--token', 'hunter2']"
+    log, _ = run(f"await agent.run({argv}, check=True)")
+    assert "it printed: no <hidden> at https://" in log
+
+
+@pytest.mark.parametrize("wrapping", ["plain", "cause", "context", "group"])
+def test_the_failed_event_has_the_last_line_but_its_problem_does_not(
+    serf_cluster, tmp_path, wrapping
+):
+    raising = {
+        "plain": "raise",
+        "cause": "raise OSError('no deploy') from error",
+        "context": "raise OSError('no deploy')",
+        "group": "raise ExceptionGroup('no deploy', [error]) from None",
+    }
+    (tmp_path / "job.py").write_text(
+        "from serfd.hooks import on_event\n@on_event('go')\nasync def go(agent):\n"
+        "    argv = ['sh', '-c', '(echo first; echo no space; echo) >&2; exit 7']\n"
+        "    try: await agent.run(argv, check=True)\n"
+        f"    except Exception as error: {raising[wrapping]}\n"
+    )
+    cluster = serf_cluster(1)
+    cluster.load(tmp_path / "job.py")
+    with cluster.errors_allowed():
+        cluster.user_event("go")
+        cluster.run(5)
+    (row,) = Client(cluster).unfinished()["Deliveries"]
+    assert (row["error"].endswith(": no space"), "first" in row["error"]) == (True, False)
+    assert cluster.problems()
+    assert "no space" not in f"{cluster.problems()} {cluster.stats()}"
+
+
+def test_the_log_has_each_new_message_of_a_program_that_keeps_a_list_in_step(
+    serf_cluster, tmp_path
+):
+    message = tmp_path / "message"
+    message.write_text("not permitted")
+    (tmp_path / "firewall.py").write_text(
+        "from serfd.hooks import keep_in_step\nclass Plugin:\n"
+        "    def __init__(self, agent):\n"
+        "        self.agent = agent\n"
+        "        keep_in_step(agent, self.update, while_isolated=True)\n"
+        "    async def update(self, members):\n"
+        f"        await self.agent.run(['sh', '-c', 'cat {message} >&2; exit 1'], check=True)\n"
+    )
+    cluster = serf_cluster(2)
+    with cluster.errors_allowed() as errors:
+        cluster.load(tmp_path / "firewall.py")
+        cluster.run(10)
+        message.write_text("no such table")
+        cluster.run(30)
+    assert len(errors) == 2
+    assert "at DEBUG\nit printed: not permitted" in cluster.log
+    assert "at DEBUG\nit printed: no such table" in cluster.log
+    (problem,) = cluster.problems()
+    assert "see the program's output in the log" in problem.remedy
+    assert "no such table" not in f"{problem} {cluster.stats()}"
 
 
 @pytest.mark.parametrize(

@@ -79,6 +79,24 @@ def test_what_a_script_prints_is_in_the_log_only_for_admins(cluster):
     assert (b"hunter2" in public, b"<hidden>" in public) == (False, True)
 
 
+@pytest.mark.parametrize("width", [10, 5000], ids=["whole", "cut"])
+def test_what_a_hooks_program_prints_is_in_the_log_only_for_admins(cluster, width):
+    class Running:
+        @hookimpl
+        async def user_event(self, agent, event):
+            await agent.run(["sh", "-c", "cat >&2; exit 7"], stdin=stderr, check=True)
+
+    stderr = (b"x" * width + b"hunter2\n") * 8
+    cluster.load(Running, "running")
+    reader, admin = (follow(cluster, "/v1/log", token=right) for right in ("read", "admin"))
+    with cluster.errors_allowed():
+        cluster.user_event("login")
+        cluster.run(2)
+    assert b"hunter2" in admin.received()
+    public = reader.received()
+    assert (b"hunter2" in public, b"exit status 7" in public) == (False, True)
+
+
 def seen_by(cluster, token, *paths):
     clients = [follow(cluster, path, token=token) for path in paths]
     cluster.run(5)

@@ -102,8 +102,14 @@ def test_a_webhook_has_succeeded_if_its_post_was_accepted(
     assert client.wait("other").result == "unhandled"
 
 
-@pytest.mark.parametrize("wait", [False, True])
-def test_a_scripts_output_leaves_its_host_only_with_share_stderr(cluster, client, wait):
+class Leaking:
+    @hookimpl
+    async def user_event(self, agent, event):
+        await agent.run(["sh", "-c", "cat >&2; exit 7"], stdin=event.payload, check=True)
+
+
+@pytest.mark.parametrize("handler", ["script", "awaited script", "hook"])
+def test_a_programs_output_leaves_its_host_only_with_share_stderr(cluster, client, handler):
     def shown(**options):
         answer = client.wait("deploy", "hunter2", **options)
         assert all("exit status 7" in answer.detail(member) for member in ("n1", "n2"))
@@ -114,11 +120,15 @@ def test_a_scripts_output_leaves_its_host_only_with_share_stderr(cluster, client
         assert all("exit status 7" in row["error"] for row in rows)
         return sorted({row["member"] for row in rows if "hunter2" in row["error"]})
 
-    cluster.load("script", on=["n1", "n2"], handlers=[LEAKS], wait=wait)
-    assert (shown(), listed()) == (["n1"], ["n1"])
-    StatusFeature.of(cluster._hosts["n2"].daemon.agent).event_survey.shares_stderr = True
-    assert (shown(), listed()) == (["n1", "n2"], ["n1", "n2"])
-    assert shown(is_admin=False) == []
+    if handler == "hook":
+        cluster.load(Leaking, "leaking", on=["n1", "n2"])
+    else:
+        cluster.load("script", on=["n1", "n2"], handlers=[LEAKS], wait=handler != "script")
+    with cluster.errors_allowed():
+        assert (shown(), listed()) == (["n1"], ["n1"])
+        StatusFeature.of(cluster._hosts["n2"].daemon.agent).event_survey.shares_stderr = True
+        assert (shown(), listed()) == (["n1", "n2"], ["n1", "n2"])
+        assert shown(is_admin=False) == []
 
 
 def test_a_copy_of_the_script_plugin_is_judged_like_the_original(cluster, client, tmp_path):
