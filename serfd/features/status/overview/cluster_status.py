@@ -88,4 +88,4 @@ class ClusterStatus(Struct, frozen=True):
     """Members that have gone away during their maintenance, and do not count as down. They are
     among `failed` too, unless they have left for a reboot. Empty while there is a `doubt`."""
     notes: list[ClusterNote] = []
-    """Which plugins have failed events, or keep an event waiting behind a long call."""
+    """Doubts about plugins, such as lost events or a long wait."""
