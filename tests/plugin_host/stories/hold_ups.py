@@ -3,7 +3,7 @@
 from itertools import pairwise
 from math import inf
 
-from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
+from serfd.plugin_host.delivery.row import HOLD_UP_MAX
 from serfd.plugin_host.hook_calls import FAILURES_MAX
 from serfd.plugin_host.once.hook_health import YIELDS_MAX
 from tests.plugin_host.stories.record import End

@@ -3,7 +3,7 @@
 from itertools import combinations, takewhile
 from math import inf
 
-from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
+from serfd.plugin_host.delivery.row import HOLD_UP_MAX
 from tests.plugin_host.stories.record import End
 
 INVARIANT = "In order"

@@ -69,12 +69,18 @@ class Status(NamedTuple):
 
     at: float
     problems: list
+    notes: list[str]
     alerts: list
     waiting: int
     lost: int
     may_be_cut_off: bool
     lists_the_dead: bool = False
     """Whether it still takes a member for alive whose daemon has ended."""
+
+    @property
+    def waits(self):
+        """The notes that tell of a long wait."""
+        return [note for note in self.notes if "kept an event waiting" in note]
 
 
 @dataclass(eq=False)

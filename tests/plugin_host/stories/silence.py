@@ -2,8 +2,7 @@
 
 from math import inf
 
-from serfd.base.problem_ids import ONCE_WAIT
-from serfd.plugin_host.delivery.hold_up import HOLD_UP_MAX
+from serfd.plugin_host.delivery.row import HOLD_UP_MAX
 from serfd.plugin_host.hook_calls import FAILURES_MAX
 from serfd.plugin_host.once.hook_health import YIELDS_MAX
 from serfd.plugin_host.once.ledger import PAUSE
@@ -30,7 +29,7 @@ def silent_waits(record):
                 continue
             if any(since <= at <= now for at in moves) or _is_in_call(life, now):
                 continue
-            if not status.problems:
+            if not (status.problems or status.waits):
                 yield f"{life} lists nothing at {now:.0f}, although its events wait"
             elif life.runs(since, now) and not record.was_cut(since, now):
                 yield from _unnamed_callers(record, life, status, since)
@@ -91,7 +90,7 @@ def false_alarms(record):
         for status in life.statuses:
             if status.alerts and status.at < troubled_at:
                 yield f"{life} raises an alert at {status.at:.0f}: {status.alerts[0].cause}"
-        if life.ended == inf and any(it.kind == ONCE_WAIT for it in life.statuses[-1].problems):
+        if life.ended == inf and life.statuses[-1].waits:
             yield f"{life} still lists a wait at the end"
 
 
@@ -148,6 +147,6 @@ def _unnamed_callers(record, life, status, since):
         calls = (other for other in record.calls if other.began < status.at and since < other.ended)
         is_awaited &= all(other.event.choice == call.event.choice for other in calls)
         if is_awaited and record.reaches(call, life.member):
-            waits = [it.cause for it in status.problems if it.kind == ONCE_WAIT]
+            waits = status.waits
             if waits and call.life.member not in waits[0]:
                 yield f"at {status.at:.0f}, {life} waits for {call}, but says: {waits[0]}"
