@@ -36,7 +36,7 @@ def status_of_all(run):
 
 
 def test_a_note_only_adds_a_last_line_and_a_key(status):
-    report = {"Reminders": [{"text": "a\nb", "is_among_lost_events": True}], "LostEvents": ["x"]}
+    report = {"Reminders": [{"text": "a\nb"}]}
     _, quiet, _ = status({})
     assert status(report) == (0, f"{quiet}Note: a\\nb\n", "")
     _, quiet, _ = status({}, "-format=json")
@@ -45,13 +45,13 @@ def test_a_note_only_adds_a_last_line_and_a_key(status):
     assert json.loads(noted) == {**json.loads(quiet), "notes": ["a\nb"]}
 
 
-def test_a_terminal_is_told_of_a_lost_event_once(status, monkeypatch):
+def test_a_terminal_is_told_once_of_an_event_that_an_agent_of_0_18_has_lost(status, monkeypatch):
     for stream in sys.stdout, sys.stderr:
         monkeypatch.setattr(stream, "isatty", lambda: True)
     reminders = [{"text": "failed", "is_among_lost_events": True}, {"text": "waiting"}]
     _, out, err = status({"Reminders": reminders, "LostEvents": ["lost"]})
     notes = [line for line in (err + out).splitlines() if line.startswith("Note:")]
-    assert notes == ["Note: lost", "Note: waiting"]
+    assert notes == ["Note: failed", "Note: waiting"]
 
 
 def test_a_note_about_the_cluster_names_its_members_and_changes_no_status(status_of_all):

@@ -1,4 +1,4 @@
-"""A hook that keeps failing is a problem of its own, and each hook call is logged at DEBUG."""
+"""A hook that fails is a problem of its own, and each hook call is logged at DEBUG."""
 
 import logging
 from itertools import pairwise
@@ -25,15 +25,15 @@ class Pager:
 
 @pytest.mark.parametrize("own_process", [False, True])
 def test_the_success_of_another_hook_does_not_hide_the_failures(serf_cluster, own_process):
-    cluster, causes = serf_cluster(3), []
+    cluster = serf_cluster(3)
     pager = cluster.load(Pager, own_process=own_process)
     with cluster.errors_allowed():
         for _ in range(3):
             cluster.fail("n3")
             cluster.restart("n3")
-            causes.append([each.cause for each in cluster.problems() if each.kind == "plugin"])
-    cause = "has a hook that keeps failing: member_failed('n3'): OSError: the token is refused"
-    assert causes == [[], [], [f"plugin pager {cause}"]]
+            (problem,) = [each for each in cluster.problems() if each.kind == "plugin"]
+            assert (problem.subject, problem.severity) == ("pager member-failed", "warning")
+    assert "member_failed('n3'): OSError: the token is refused" in problem.cause
     assert cluster.stats().state == "running"  # `serfctl reload` fails for a failing plugin
     assert "pausing for" not in cluster.log
     pager.is_broken = False
@@ -77,16 +77,17 @@ def test_the_warning_ends_when_resync_has_no_call_left_to_repeat(serf_cluster, o
 
 
 @pytest.mark.parametrize("own_process", [False, True])
-def test_a_reload_ends_the_warning_although_the_plugin_is_unchanged(serf_cluster, own_process):
+def test_a_reload_repairs_nothing_and_so_ends_no_warning(serf_cluster, own_process):
     cluster = serf_cluster(3)
     pager = cluster.load(Pager, own_process=own_process)
     with cluster.errors_allowed():
         for _ in range(3):
             cluster.fail("n3")
             cluster.restart("n3")
-    assert "after a fix, run serfctl reload" in cluster.problems()[0].remedy
+    (problem,) = cluster.problems()
+    assert "serfctl reload" not in problem.remedy
     assert cluster.reload() is pager
-    assert cluster.problems() == []
+    assert cluster.problems() == [problem]
 
 
 def test_a_reload_keeps_the_warning_while_resync_repeats_the_call(serf_cluster):

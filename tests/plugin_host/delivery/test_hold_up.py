@@ -28,8 +28,8 @@ def test_an_event_that_is_postponed_for_a_minute(serf_cluster, caplog, own_proce
     assert not history.agent.problems()
     cluster.run(20)
     [problem] = history.agent.problems()
-    assert (problem.kind, problem.subject, problem.severity) == ("plugin", "history", "warning")
-    assert "history is held up: user_event has postponed an event" in problem.cause
+    assert (problem.subject, problem.severity) == ("history queue", "warning")
+    assert "user_event has postponed an event" in problem.cause
     cluster.run(70)
     assert caplog.text.count("its events are held up") == 1
     history.postpones.clear()
@@ -42,9 +42,9 @@ def test_each_event_has_a_minute_of_its_own(serf_cluster, caplog):
     history = cluster.load(History)
     for name in "ab":
         cluster.user_event(name)
-    cluster.run(45)
+    cluster.run(40)
     history.postpones.remove("a")
-    cluster.run(45)
+    cluster.run(40)
     assert (history.names, history.agent.problems()) == (["a"], [])
     cluster.unload("history")
     cluster.run(60)

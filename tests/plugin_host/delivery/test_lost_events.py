@@ -1,6 +1,4 @@
-"""The note of `serfctl status` about an event that a hook has lost."""
-
-import time
+"""The warning of `serfctl status` about a change for which a hook has failed."""
 
 import pytest
 
@@ -32,8 +30,8 @@ def file(tmp_path):
     return tmp_path / "pager.py"
 
 
-def notes(cluster):
-    return cluster._hosts["n1"].daemon.agent.plugin_host.lost_events()
+def subjects(cluster):
+    return [problem.subject for problem in cluster.problems() if problem.kind == "plugin"]
 
 
 def lose_a_member(cluster, pager, fault):
@@ -43,38 +41,51 @@ def lose_a_member(cluster, pager, fault):
 
 
 @pytest.mark.parametrize("durable", [False, True])
-def test_the_first_loss_is_noted_until_the_same_hook_succeeds(serf_cluster, file, durable):
+def test_the_first_loss_is_a_warning_until_the_same_hook_succeeds(serf_cluster, file, durable):
     cluster = serf_cluster(3)
     pager = cluster.load(file, durable=durable)
-    assert notes(cluster) == []
+    assert subjects(cluster) == []
     lose_a_member(cluster, pager, "raise")
     cluster.restart("n3")
-    when = time.strftime("%F %T", time.gmtime(pager.called_at))
-    [note] = notes(cluster)
-    assert note.startswith(
-        f"plugin pager lost an event at {when} UTC. Error in {file}:17: member_failed('n3'): JSON"
-    )
-    assert cluster.problems() == []
+    [problem] = cluster.problems()
+    assert (problem.subject, problem.severity) == ("pager member-failed", "warning")
+    assert "member_failed('n3'): JSON" in problem.cause
+    assert "pager.py:17" in problem.cause
     lose_a_member(cluster, pager, "")
-    assert notes(cluster) == []
+    assert subjects(cluster) == []
 
 
 @pytest.mark.parametrize(
-    ("fault", "options"),
-    [("raise", {"resync_members": True}), ("raise", {"event_retries": 99}), ("postpone", {})],
+    ("fault", "options"), [("raise", {"resync_members": True}), ("postpone", {})]
 )
-def test_an_event_that_is_still_repeated_is_not_noted(serf_cluster, file, fault, options):
+def test_an_event_that_is_made_up_for_or_postponed_has_not_failed(
+    serf_cluster, file, fault, options
+):
     cluster = serf_cluster(3)
     pager = cluster.load(file, **options)
     lose_a_member(cluster, pager, fault)
     assert pager.called_at
-    assert notes(cluster) == []
+    assert "pager member-failed" not in subjects(cluster)
     pager.fault = ""
 
 
-def test_an_event_is_noted_when_its_retries_are_used_up(serf_cluster, file):
+def test_an_event_that_is_still_repeated_asks_for_no_retry(serf_cluster, file):
+    cluster = serf_cluster(3)
+    pager = cluster.load(file, event_retries=99)
+    lose_a_member(cluster, pager, "raise")
+    [problem] = cluster.problems()
+    assert "trying again" in problem.remedy
+    assert "-retry" not in problem.remedy
+    assert problem.may_pass  # so a repeat that succeeds within a minute raises no alert
+    pager.fault = ""
+    cluster.run(60)
+    assert subjects(cluster) == []
+
+
+def test_an_event_asks_for_a_retry_when_its_repeats_are_used_up(serf_cluster, file):
     cluster = serf_cluster(3)
     lose_a_member(cluster, cluster.load(file, event_retries=1), "raise")
     with cluster.errors_allowed():
         cluster.run(5)
-    assert len(notes(cluster)) == 1
+    [problem] = cluster.problems()
+    assert "-retry member-failed pager" in problem.remedy

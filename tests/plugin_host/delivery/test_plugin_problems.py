@@ -58,8 +58,8 @@ def test_a_plugin_whose_hooks_fail_still_runs(agent, clock, host, plugins):
     for _ in range(3):
         agent.user_event_happens()
         turns(clock)
-    [problem] = problems_of(host.stats())
-    assert (problem.subject, problem.severity, problem.is_outage) == ("a", "error", False)
+    [problem] = host.problems()
+    assert (problem.subject, problem.severity, problem.is_outage) == ("a user", "error", False)
 
 
 @pytest.mark.parametrize("is_bundled", [False, True])

@@ -39,7 +39,8 @@ def test_a_script_that_fails_after_a_restart_is_logged_and_warned_of(how, caplog
         program_ends(fleet, script, 3)
         fleet.run(5)
         (cause,) = causes(fleet)
-        assert cause.endswith("failed for the event 'deploy': exit status 3")
+        assert "'deploy'" in cause
+        assert cause.endswith(": exit status 3")
         assert caplog.text.count("Error invoking script") == 1
 
 

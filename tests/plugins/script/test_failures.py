@@ -13,7 +13,6 @@ def handler(tmp_path):
 
 
 NOISY = "echo cannot page >&2; exit 1"
-PAGE = "the event 'page'"
 
 
 def causes_after(cluster, *commands):
@@ -35,10 +34,12 @@ def causes_after(cluster, *commands):
 def test_a_failure_is_a_warning_until_a_success(serf_cluster, handler, command, why):
     cluster = serf_cluster(1)
     cluster.load("script", handlers=[f"user={handler}", "user=true"])
-    assert causes_after(cluster, command) == [f"script '{handler}' failed for {PAGE}: {why}"]
+    (cause,) = causes_after(cluster, command)
+    assert "'page'" in cause
+    assert cause.endswith(f"script '{handler}': {why}")
     (cause,) = causes_after(cluster, command, command)
-    assert cause == f"script '{handler}' keeps failing, last for {PAGE}: {why}"
-    assert cluster.problems()[0].severity == "warning"
+    assert "3 failed events" in cause
+    assert [(it.subject, it.severity) for it in cluster.problems()] == [("script user", "warning")]
     assert causes_after(cluster, "true") == []
 
 
@@ -50,15 +51,17 @@ def test_a_silent_failure_neither_counts_nor_ends_the_warning(serf_cluster, hand
 
 
 @pytest.mark.parametrize("own_process", [False, True])
-def test_a_reload_that_changes_nothing_ends_the_warning(serf_cluster, handler, own_process):
+def test_a_reload_repairs_nothing_and_so_ends_no_warning(serf_cluster, handler, own_process):
     cluster = serf_cluster(1)
     settings = {"handlers": [f"user={handler}"], "own_process": own_process}
     cluster.load("script", **settings)
     handler.chmod(0o644)
-    assert "Permission denied" in causes_after(cluster, "", "", "")[0]
+    (cause,) = causes_after(cluster, "", "", "")
+    assert "Permission denied" in cause
     cluster.reload(**settings)
-    assert causes_after(cluster) == []
-    assert "keeps failing" not in causes_after(cluster, "", "")[0]
+    assert causes_after(cluster) == [cause]
+    handler.chmod(0o755)
+    assert causes_after(cluster, "") == []
 
 
 def test_a_handler_for_queries_that_cannot_start_is_a_warning(serf_cluster, handler):
@@ -68,9 +71,9 @@ def test_a_handler_for_queries_that_cannot_start_is_a_warning(serf_cluster, hand
     with cluster.errors_allowed():
         for _ in range(3):
             cluster.query("load")
-    assert causes_after(cluster) == [
-        f"script '{handler}' keeps failing, last for query: exit status 126"
-    ]
+    (problem,) = cluster.problems()
+    assert problem.subject == "script query"
+    assert problem.cause.endswith(f"script '{handler}': exit status 126")
 
 
 def test_the_warning_shows_no_secret_of_the_handler(serf_cluster, handler):
@@ -103,7 +106,7 @@ def test_the_warning_names_only_the_program(serf_cluster, handler, command):
     cluster = serf_cluster(1)
     cluster.load("script", handlers=[f"user:page={command.format(handler)}"])
     (cause,) = causes_after(cluster, NOISY, NOISY, NOISY)
-    assert cause == f"script '{handler}' keeps failing, last for {PAGE}: exit status 1"
+    assert cause.endswith(f": script '{handler}': exit status 1")
     assert "hunter2" not in repr(cluster.problems())
 
 
@@ -116,19 +119,28 @@ def test_the_problem_of_a_repeated_event_names_only_the_program(serf_cluster):
     assert problem.cause.endswith("keeps failing: script '/bin/false': exit status 1")
 
 
-def test_two_handlers_of_one_program_are_two_problems(serf_cluster, handler):
+def test_two_handlers_of_one_program_are_told_apart(serf_cluster, handler):
     cluster = serf_cluster(1)
     cluster.load("script", handlers=[f"user={handler} a", f"user={handler} b"])
-    assert len(set(causes_after(cluster, NOISY, NOISY, NOISY))) == 2
-    causes_after(cluster, 'test "$1" = a')
-    assert [each.subject for each in cluster.problems()] == [f"{handler} #2"]
+    first, second = f"script '{handler}':", f"script '{handler} #2':"
+    (cause,) = causes_after(cluster, NOISY)
+    assert (first in cause, second in cause) == (True, True)
+    (cause,) = causes_after(cluster, 'test "$1" = a || exit 3')
+    assert (first in cause, second in cause) == (False, True)
+
+
+def test_a_handler_that_falls_silent_beside_a_success_leaves_no_warning(serf_cluster, handler):
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers=[f"user={handler} a", f"user={handler} b"])
+    assert causes_after(cluster, 'test "$1" = b || exit 3')
+    assert causes_after(cluster, 'test "$1" = a') == []
 
 
 def test_a_handler_without_arguments_gets_no_number(serf_cluster, handler):
     cluster = serf_cluster(1)
     cluster.load("script", handlers=[f"user:other={handler} a", f"user={handler}"])
-    causes_after(cluster, NOISY, NOISY, NOISY)
-    assert [each.subject for each in cluster.problems()] == [str(handler)]
+    (cause,) = causes_after(cluster, NOISY, NOISY, NOISY)
+    assert f"script '{handler}':" in cause
 
 
 def test_a_file_in_handlers_dir_is_named_in_full(serf_cluster, handler, tmp_path):
@@ -136,7 +148,7 @@ def test_a_file_in_handlers_dir_is_named_in_full(serf_cluster, handler, tmp_path
     path = handler.rename(tmp_path / "user/page the team")
     cluster = serf_cluster(1)
     cluster.load("script", handlers_dir=str(tmp_path))
-    assert f"script '{path}' keeps" in causes_after(cluster, NOISY, NOISY, NOISY)[0]
+    assert f"script '{path}':" in causes_after(cluster, NOISY, NOISY, NOISY)[0]
 
 
 @pytest.mark.parametrize(
