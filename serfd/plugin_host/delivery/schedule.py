@@ -87,7 +87,8 @@ class Schedule:
         """Yield what runs, and then what waits, in order."""
         table = self._table
         rows = dict(sorted(table.open.items()))
-        for run in table.running():
+        first_runs = {(run.lane, run.event_id): run for run in reversed(table.running())}
+        for run in reversed(first_runs.values()):  # a hook may run several programs at once
             key = next((key for key, row in rows.items() if id_of(row.event) == run.event_id), 0)
             row = rows.pop(key) if key else Row(run.event, queued_at=run.began)
             yield Unfinished(row, is_running=True, run=run)

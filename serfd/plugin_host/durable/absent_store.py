@@ -35,7 +35,8 @@ class AbsentStore(Store):
         self._failures = FailureRows(journal, table)
         self._failures.takes_new = takes_new
         self._failures.write(list(table.failed.values()))
-        table.programs = [with_its_event(run, events.values()) for run in table.running()]
+        known = [*events.values(), *(row.event for row in table.failed.values())]
+        table.programs = [with_its_event(run, known) for run in table.running()]
         for key, event in events.items():
             fate = fates.get(key, UNTOUCHED)
             is_running = any(run.event == event for run in table.programs)
