@@ -4,6 +4,7 @@ import argparse
 import shutil
 import sys
 import tempfile
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -36,11 +37,13 @@ def main():
 
 def _play_and_tell(seed, *, keeps_files):
     folder = Path(tempfile.mkdtemp(prefix=f"day{seed}-"))
+    began = time.monotonic()
     day = play_day(seed, folder)
+    told = f"{day}\n  took {time.monotonic() - began:.0f} s"
     if keeps_files or day.has_failed:
-        print(f"{day}\n  files: {folder}", flush=True)
+        print(f"{told}\n  files: {folder}", flush=True)
     else:
-        print(day, flush=True)
+        print(told, flush=True)
         shutil.rmtree(folder)
     return day
 

@@ -8,6 +8,9 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.days.failure_judge import judge_order
+from tests.days.failures import expected_failures
+from tests.days.handlers.alerts import start_alert_receiver
 from tests.days.handlers.receiver import start_receiver
 from tests.days.hosts import Hosts, NoAnswer
 from tests.days.judge import judge
@@ -63,9 +66,10 @@ def namespace_refusal():
     return f"not allowed to create a day's namespaces: {done.stderr.strip()}"
 
 
-def play_day(seed, folder):
+def play_day(seed, folder, *, has_evening=True):
     """Play and judge a day, with its files in an empty folder."""
     argv = [*IN_NAMESPACES, sys.executable, "-m", "tests.days.day", str(seed), folder.absolute()]
+    argv += ["evening"] * has_evening
     try:
         subprocess.run(argv, cwd=ROOT, check=True, timeout=DAY_SECONDS_MAX)
     except subprocess.SubprocessError as error:
@@ -75,27 +79,36 @@ def play_day(seed, folder):
     return Day(seed, story, verdicts)
 
 
-def _play_here(seed):
+def _play_here(seed, *, has_evening):
     RUNS_FILE.touch()
     ALARMS_FILE.touch()
     os.environ["DAY_RECORD"] = str(RUNS_FILE.absolute())
     # In the background of a shell, the daemons would inherit that Ctrl-C is ignored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     start_receiver()
+    start_alert_receiver()
 
     plan = draw_plan(seed)
     hosts = Hosts(plan)
     record = Record(plan.hosts, plan.tables)
     operator = Operator(hosts, record)
+    verdicts = []
     try:
-        operator.play(plan)
-        reports = collect_reports(hosts, record)
+        operator.start(plan.first_members)
+        operator.play(plan.agenda)
+        verdicts += judge(record, collect_reports(hosts, record, lingers=False))
+        if has_evening:
+            expected = expected_failures(record)
+            operator.play(plan.evening[:1])
+            for order in record.orders:
+                verdicts += judge_order(record, order, expected)
+            operator.play(plan.evening[1:])
+            verdicts += judge(record, collect_reports(hosts, record, lingers=True))
     except (NoAnswer, KeyError, subprocess.TimeoutExpired) as error:  # KeyError: an empty reply
-        verdicts = [Verdict(Rule.DAEMONS_ANSWER, False, f"the day has ended early: {error!r}")]
+        verdicts += [Verdict(Rule.DAEMONS_ANSWER, False, f"the day has ended early: {error!r}")]
     else:
         crashed = hosts.crashed()
-        verdicts = [Verdict(Rule.DAEMONS_ANSWER, not crashed, f"daemons have ended: {crashed}")]
-        verdicts += judge(record, reports)
+        verdicts += [Verdict(Rule.DAEMONS_ANSWER, not crashed, f"daemons have ended: {crashed}")]
 
     _write_diary(record, verdicts)
     story = " ".join([str(plan), *operator.story])
@@ -104,7 +117,7 @@ def _play_here(seed):
 
 def _write_diary(record, verdicts):
     entries = [(record.sent_at[event.number], repr(event)) for event in record.events]
-    entries += [(step.began, repr(step)) for step in record.steps]
+    entries += [(step.began, repr(step)) for step in [*record.steps, *record.orders]]
     lines = [f"{at} {entry}\n" for at, entry in sorted(entries)]
     lines += [f"{verdict.rule}: {verdict.complaint}\n" for verdict in verdicts if not verdict.holds]
     Path("diary").write_text("".join(lines))
@@ -112,4 +125,4 @@ def _write_diary(record, verdicts):
 
 if __name__ == "__main__":
     os.chdir(sys.argv[2])
-    _play_here(int(sys.argv[1]))
+    _play_here(int(sys.argv[1]), has_evening="evening" in sys.argv[3:])

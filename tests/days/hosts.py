@@ -3,6 +3,7 @@
 Paths are relative to the day's folder. `SERFD_BIN` names the folder of another serfd and serfctl.
 """
 
+import hashlib
 import json
 import os
 import shutil
@@ -12,8 +13,9 @@ import sys
 import time
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.request import ProxyHandler, Request, build_opener
 
-from tests.days.handlers import TIMEOUT, receiver
+from tests.days.handlers import TIMEOUT, alerts, receiver
 from tests.days.handlers.drop_in import drop_in_source
 from tests.days.plan import HOOK_TABLES, PAGER
 from tests.days.record import ALARMS_FILE
@@ -21,7 +23,9 @@ from tests.days.record import ALARMS_FILE
 BIN = Path(os.environ.get("SERFD_BIN") or Path(sys.executable).parent).absolute()
 SCRIPT = Path(__file__).parent / "handlers" / "handler.sh"
 FILTERS = ["user:deploy", "user:purge", "user:backup", "user:last"]
+ALERT_SETTINGS = {"plugin": "webhook", "events": ["problems"], "once": True}
 SIGNALS = {"restart": signal.SIGTERM, "kill": signal.SIGKILL, "leave": signal.SIGINT}
+TOKEN = "the-operator-of-a-day"
 PATIENCE = 120
 """The seconds after which a daemon counts as not answering."""
 
@@ -80,6 +84,16 @@ class Hosts:
             print(time.time(), command, *arguments, *output.split(), file=log)
         return json.loads(done.stdout or "{}")
 
+    def dashboard(self, host, *, logs_in):
+        """Return the JSON from which the dashboard draws its problems."""
+        headers = {"Authorization": f"Bearer {TOKEN}"} if logs_in else {}
+        request = Request(f"http://{_http_address(host)}/v1/cluster", headers=headers)
+        try:
+            with build_opener(ProxyHandler({})).open(request, timeout=PATIENCE) as answer:
+                return json.load(answer)
+        except OSError as error:
+            raise NoAnswer(f"{host} does not serve its dashboard: {error}") from error
+
     def deliveries(self, host, *table):
         return [
             Row(
@@ -126,7 +140,13 @@ class Hosts:
             "drop_in_dir": str(drop_ins),
             "tags.role": self.roles[host],
             "retry_join": [] if host == "n1" else [_address("n1")],
+            "plugins.http.listen": [_http_address(host)],
+            "plugins.http.tokens.operator.sha256": hashlib.sha256(TOKEN.encode()).hexdigest(),
+            "plugins.http.tokens.operator.rights": "admin",
         }
+        for table, own in alerts.TABLES.items():
+            for key, value in (ALERT_SETTINGS | own).items():
+                settings[f"plugins.{table}.{key}"] = value
         timeout = f"{TIMEOUT * 1000 + revision}ms"
         for table, options in (self._plan.tables | {PAGER: {}}).items():
             for key, value in (self._table_settings(table, timeout) | options).items():
@@ -155,3 +175,7 @@ def _address(host):
 
 def _rpc_address(host):
     return f"{_address(host)}:7373"
+
+
+def _http_address(host):
+    return f"{_address(host)}:7380"

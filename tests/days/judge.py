@@ -5,6 +5,7 @@
 
 from itertools import combinations, pairwise, product
 
+from tests.days.failure_judge import judge_failures
 from tests.days.handlers import LAG
 from tests.days.plan import CUTS, MOVES, STOPS
 from tests.days.rules import Rule, Verdict
@@ -39,7 +40,7 @@ class _Judge:
                 self._judge_repeats(host, table, event)
         for event in record.events:
             self._judge_outcome(event)
-        return self._verdicts
+        return [*self._verdicts, *judge_failures(record, self._reports.looks)]
 
     def _check(self, rule, holds, complaint, table=""):
         has_once = self._record.has_once(table)
@@ -269,8 +270,6 @@ class _Judge:
             is_problem = "problems" in sections
             self._check(Rule.STATUS_TRUE, not is_problem, f"{said}, but it works", table)
 
-        if table == "my_post":
-            return
         for row in failed_rows:
             if row.number:
                 holds = sections or self._is_superseded(row)

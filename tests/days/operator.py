@@ -3,8 +3,9 @@
 import time
 
 from tests.days.hosts import NoAnswer
-from tests.days.plan import MOVES, STOPS, Event, Pause, Step, other_role
-from tests.days.record import TakenStep
+from tests.days.plan import MOVES, ORDERS, STOPS, Event, Pause, Step, other_role
+from tests.days.record import Order, TakenStep
+from tests.days.views import is_about_failed_events
 
 
 class Operator:
@@ -14,13 +15,17 @@ class Operator:
         self.story = []
         """A word for each event and step so far."""
 
-    def play(self, plan):
-        for host in plan.first_members:
+    def start(self, hosts):
+        for host in hosts:
             self._start(host)
-        for entry in plan.agenda:
+
+    def play(self, agenda):
+        for entry in agenda:
             match entry:
                 case Event():
                     self._send(entry)
+                case Step() if entry.what in ORDERS:
+                    self._give_order(entry)
                 case Step():
                     self._take(entry)
                 case Pause():
@@ -107,3 +112,32 @@ class Operator:
             taken.table = row.table
             taken.number = row.number
             self.story[-1] += f":{row.table}:{row.number}"
+
+    def _give_order(self, step):
+        """Retry or skip on all members the events of a warning, or all those of its table."""
+        self.story.append(str(step))
+        problems = self._hosts.serfctl(step.host, "status", "-all")["problems"]
+        subjects = sorted({it["subject"] for it in problems if is_about_failed_events(it)})
+        choices = [subject.split(" ", 1) for subject in subjects]
+        choices += [[table, "all"] for table in sorted({table for table, _ in choices})]
+        if not choices:
+            return
+        table, wanted = choices[int(step.luck * len(choices))]
+        order = Order(step.what.removesuffix("-all"), table, wanted, began=time.time())
+        self._record.orders.append(order)
+        self.story[-1] += f":{table}:{wanted}"
+
+        # The reply has only ids. An event can fail between the two commands, but it is listed.
+        numbers = {
+            row.id: row.number
+            for host in self._hosts.members
+            for row in self._hosts.deliveries(host, table)
+        }
+        force = ["-force"] if order.action == "retry" else []
+        arguments = ["-all", f"-{order.action}={wanted}", *force, table]
+        done = self._hosts.serfctl(step.host, "deliveries", *arguments).get("done", {})
+        ended = time.time()
+        for host, ids in done.items():
+            for number in filter(None, map(numbers.get, ids)):
+                taken = TakenStep(order.action, host, order.began, ended, table, number)
+                self._record.steps.append(taken)

@@ -18,6 +18,9 @@ TURN_WEIGHTS = {
     "retry": 3,
     "skip": 2,
 }
+ORDERS = ("retry-all", "skip-all")
+EVENING_TURNS = 6
+EVENING_WEIGHTS = {"event": 4, "reload": 1, "restart": 1, "kill": 1, "retry-all": 3, "skip-all": 2}
 ACT_WEIGHTS = {
     "ok": 8,
     "slow": 3,  # succeeds after a second
@@ -85,7 +88,7 @@ class Step:
     what: str
     host: str
     luck: float = 0.0
-    """From 0 to 1: which of the listed events a retry or a skip takes."""
+    """From 0 to 1: which of the listed events or warnings a retry or a skip takes."""
     meanwhile: tuple[Event, ...] = ()
     """The events that others send while the host's daemon is down."""
 
@@ -107,6 +110,8 @@ class Plan:
     has_hangs: bool
     first_members: list[str]
     agenda: list[Event | Step | Pause]
+    evening: list[Event | Step | Pause]
+    """What follows the first quiet moment. It begins with an order."""
 
     @property
     def hosts(self):
@@ -123,13 +128,14 @@ def draw_plan(seed):
     tables = {table: _draw_options(rng, table) for table in rng.sample(list(TABLES), 3)}
     act_weights = ACT_WEIGHTS | {"hang": rng.choice([0, 2])}
     first_members = hosts[: rng.choice([2, 3])]
-    agenda = _Agenda(rng, roles, first_members, act_weights).draw()
+    agenda = _Agenda(rng, roles, first_members, act_weights)
     return Plan(
         roles=roles,
         tables=tables,
         has_hangs=act_weights["hang"] > 0,
         first_members=first_members,
-        agenda=list(agenda),
+        agenda=list(agenda.draw()),
+        evening=list(agenda.draw_evening()),
     )
 
 
@@ -155,7 +161,14 @@ class _Agenda:
         self._event_count = 0
 
     def draw(self):
-        for turn in self._weighted(TURN_WEIGHTS, TURNS):
+        yield from self._turns(self._weighted(TURN_WEIGHTS, TURNS))
+
+    def draw_evening(self):
+        first = self._rng.choice(ORDERS)
+        yield from self._turns([first, *self._weighted(EVENING_WEIGHTS, EVENING_TURNS)])
+
+    def _turns(self, turns):
+        for turn in turns:
             if turn == "event":
                 [act] = self._weighted(self._act_weights, 1)
                 yield self._any_event(act, senders=self._members)

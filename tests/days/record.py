@@ -41,6 +41,16 @@ class TakenStep:
     """With `table`: the event that a retry or a skip was accepted for."""
 
 
+@dataclass(frozen=True)
+class Order:
+    action: str
+    """`retry` or `skip`."""
+    table: str
+    wanted: str
+    """A warning's subject, or `all`."""
+    began: float
+
+
 @dataclass
 class Record:
     hosts: list[str]
@@ -49,6 +59,8 @@ class Record:
     sent_at: dict[int, float] = field(default_factory=dict)
     """By the event's number."""
     steps: list[TakenStep] = field(default_factory=list)
+    """An order is here as a step for each member and event that it has reached."""
+    orders: list[Order] = field(default_factory=list)
     runs: list[Run] = field(default_factory=list)
     alarms: list[float] = field(default_factory=list)
     """The times at which a member has reported another as failed."""

@@ -32,9 +32,20 @@ class Rule(StrEnum):
     OUTCOME_OUTLASTS_RESTART = "outcome-outlasts-restart"
     """After a restart or a kill, `serfctl outcome` finds the event, and no member is unsure."""
     STATUS_TRUE = "status-true"
-    """`serfctl status` names a stuck table, but no faultless one. One that works is no problem."""
+    """`serfctl status` names a stuck table, but no faultless one.
+
+    A table that works has no problem but its failed events.
+    """
     STATUS_NAMES_FAILURE = "status-names-failure"
     """`serfctl status` names a table with a failed event until a newer one of its name succeeds."""
+    VIEWS_AGREE = "views-agree"
+    """At a quiet moment, `status -all`, the dashboard and the alerts have the same failures."""
+    WARNINGS_EXACT = "warnings-exact"
+    """Those are exactly the failed events that nothing has replaced."""
+    WARNINGS_PLAUSIBLE = "warnings-plausible"
+    """The same for a warning that may also have events whose fate the record leaves open."""
+    ALL_REACHES_ALL = "all-reaches-all"
+    """At a quiet moment, `-all -retry` and `-all -skip` take a warning's events on each member."""
 
 
 KNOWN_FAULTS = []

@@ -6,53 +6,11 @@ import pytest
 
 from tests.days import rules
 from tests.days.day import Day
-from tests.days.hosts import Row
 from tests.days.judge import judge
-from tests.days.plan import Event
-from tests.days.record import Record, Run, TakenStep, parse_runs
-from tests.days.reports import Claim, Outcome, Reports
+from tests.days.made_up_day import TABLE, MadeUpDay
+from tests.days.record import Run, parse_runs
+from tests.days.reports import Claim, Outcome
 from tests.days.rules import Rule, Verdict
-
-TABLE = "my_script"
-
-
-class MadeUpDay:
-    """Two hosts with one table. Each thing happens ten seconds after the one before."""
-
-    def __init__(self, **options):
-        self.record = Record(["n1", "n2"], {TABLE: options})
-        self.reports = Reports(mentions={place: [] for place in self.record.places()})
-        self._now = 0
-
-    def send(self, name="deploy", chosen=("n1",), result="succeeded"):
-        number = len(self.record.events) + 1
-        chosen = frozenset(chosen)
-        self.record.events.append(Event(number, name, "n1", chosen=chosen, owed=chosen))
-        self.record.sent_at[number] = self._tick()
-        self.reports.outcomes[number] = Outcome(result, [])
-
-    def run(self, number, act="ok", host="n1", seconds=1):
-        began = self._tick()
-        self.record.runs.append(Run(host, TABLE, "1", number, act, began, began + seconds))
-
-    def step(self, what, number=0):
-        began = self._tick()
-        table = TABLE if number else ""
-        self.record.steps.append(TakenStep(what, "n1", began, began + 1, table, number))
-
-    def lists(self, number, state):
-        name = self.record.event(number).name
-        self.reports.rows.append(Row("n1", TABLE, number, state, name=name))
-
-    def status_names_table(self, section):
-        self.reports.mentions["n1", TABLE].append(section)
-
-    def broken(self):
-        return {verdict.rule for verdict in judge(self.record, self.reports) if not verdict.holds}
-
-    def _tick(self):
-        self._now += 10
-        return self._now
 
 
 def good_day(**options):
@@ -265,6 +223,8 @@ def test_the_status_must_not_name_a_faultless_table():
 
 def test_the_status_must_not_call_a_table_that_works_a_problem():
     day = day_with_listed_failure()
+    day.status_names_table("failures")
+    assert day.broken() == set()
     day.status_names_table("problems")
     assert day.broken() == {Rule.STATUS_TRUE}
 

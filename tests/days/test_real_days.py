@@ -1,4 +1,7 @@
-"""The days of `make ci`, played side by side. They have no `once`, whose order depends on luck."""
+"""The days of `make ci`, played side by side. They have no `once`, whose order depends on luck.
+
+They have no evening, because the end of an alert would take another minute.
+"""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -30,7 +33,7 @@ def days(request, tmp_path_factory):
         for test in tests:
             seed = test.callspec.params["seed"]
             folder = tmp_path_factory.mktemp(f"day{seed}-")
-            begun[seed] = folder, pool.submit(play_day, seed, folder)
+            begun[seed] = folder, pool.submit(play_day, seed, folder, has_evening=False)
         yield begun
 
 
