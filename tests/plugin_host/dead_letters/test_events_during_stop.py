@@ -45,8 +45,10 @@ def test_an_event_during_the_stop_is_listed_only_with_a_handler(
     assert failed(op) == listed
 
 
-@pytest.mark.parametrize(("name", "listed"), [("ping", ["deploy"]), ("audit", ["audit"] * 4)])
-def test_only_events_with_a_handler_push_out_a_failure(operate, monkeypatch, name, listed):
+@pytest.mark.parametrize(
+    ("name", "listed"), [("ping", ["deploy"]), ("audit", ["deploy", "audit", "audit", "audit"])]
+)
+def test_a_flood_during_the_stop_pushes_out_no_other_failure(operate, monkeypatch, name, listed):
     monkeypatch.setattr("serfd.plugin_host.delivery.table.FAILED_MAX", 4)
     monkeypatch.setattr("serfd.plugin_host.durable.left_over.FAILED_MAX", 4)
     op = operate("script", handlers=["user:deploy,user:audit=exit 3"])

@@ -6,7 +6,7 @@ from twisted.internet.task import deferLater
 from serfd.agent.last_run import Boot
 from serfd.plugin_host.delivery import table as tables
 from serfd.testing.virtual_machine import VirtualMachine
-from tests.plugin_host.dead_letters.operating import failed, notes
+from tests.plugin_host.dead_letters.operating import failed, told
 from tests.plugins.script.script_host import result
 
 pytestmark = pytest.mark.usefixtures("both_modes")
@@ -65,7 +65,7 @@ def test_a_change_without_a_directory_is_no_reason_for_a_note(operate, install, 
     op.send("v1")
     op.cluster.leave("n3")
     op.wait(90)
-    assert notes(op) == []
+    assert told(op) == []
 
 
 @pytest.mark.parametrize("once", [False, True])
@@ -90,7 +90,7 @@ def test_after_a_reboot_only_a_stored_event_with_a_handler_is_listed(
     monkeypatch.setattr(VirtualMachine, "boot", lambda _: Boot("second boot", 1.0))
     for _ in range(2):
         op.cluster.restart("n1")
-        assert (failed(op), len(notes(op))) == (listed, len(listed))
+        assert (failed(op), told(op)) == (listed, ["script user:deploy"] * len(listed))
     assert op.cluster.log.count("stored event(s) do not run") == len(listed)
 
 

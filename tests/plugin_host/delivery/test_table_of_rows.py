@@ -16,7 +16,7 @@ from serfd.plugin_host.durable.store import DiskStore
 from serfd.plugin_host.durable.syncer import Syncer
 from serfd.protocol.serf.user_events import event_digest
 from tests.plugin_host.dead_letters.conftest import operate
-from tests.plugin_host.dead_letters.operating import notes, refusal
+from tests.plugin_host.dead_letters.operating import refusal, told
 from tests.plugin_host.slow_scripts import send, start
 from tests.plugin_host.snapshots import snapshots
 
@@ -76,7 +76,7 @@ def test_a_waiting_event_whose_handler_is_removed_is_listed_and_can_be_retried(s
     op.cluster.reload(handlers=["user:backup=slow"], **options)
     op.wait(300)
     assert op.rows()["v1"]["error"] == "not run: its handler was removed while it waited"
-    assert "1 failed event(s)" in notes(op)[0]
+    assert told(op) == ["script user:deploy"]
     assert "has no handler" in refusal(op.retry("v1"))
     op.cluster.reload(handlers=["user:deploy=deploy"], **options)
     op.retry("v1")
@@ -98,7 +98,7 @@ def test_a_waiting_event_gets_an_edited_handler(start):
     op = behind_a_slow_script(start, "user:deploy=old")
     op.cluster.reload(handlers=["user:backup=slow", "user=new"])
     op.wait(300)
-    assert (op.begun, op.states()["v1"], notes(op)) == (["slow b", "new v1"], "handled", [])
+    assert (op.begun, op.states()["v1"], told(op)) == (["slow b", "new v1"], "handled", [])
 
 
 def test_a_stored_event_whose_handler_is_gone_at_the_next_start_is_listed(start):
@@ -148,7 +148,7 @@ def test_a_failure_without_error_output_can_be_retried_after_a_restart(operate, 
     op = operate("script", handlers=[f"user:deploy=test -e {fixed} || {{ {ending}; }}"])
     op.send("v1")
     op.cluster.restart("n1")
-    assert (op.states()["v1"], bool(notes(op))) == ("failed", ending != "exit 1")
+    assert (op.states()["v1"], told(op)) == ("failed", ["script user:deploy"])
     fixed.touch()
     op.retry("v1")
     assert op.states()["v1"] == "handled"
@@ -265,7 +265,7 @@ def test_a_copy_of_a_bundled_plugin_lists_no_early_event_that_never_had_a_handle
     op.cluster.load(copy, handlers=["user:deploy=true"])
     op.cluster.restart("n1")
     op.wait(3)
-    assert (op.states(), notes(op)) == ({}, [])
+    assert (op.states(), told(op)) == ({}, [])
 
 
 def test_a_table_without_a_handler_says_so_for_an_event_that_the_snapshot_lacks(start):

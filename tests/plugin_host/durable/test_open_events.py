@@ -6,7 +6,7 @@ from serfd.agent.last_run import Boot
 from serfd.client.envelopes import envelope
 from serfd.features.status.rpc_commands import change_delivery
 from serfd.testing.virtual_machine import VirtualMachine
-from tests.plugin_host.dead_letters.operating import notes
+from tests.plugin_host.dead_letters.operating import told
 from tests.plugin_host.slow_scripts import send, start
 from tests.plugin_host.snapshots import snapshots  # noqa: F401 - a fixture
 
@@ -36,7 +36,7 @@ def test_a_restart_neither_repeats_nor_lists_a_failure_whose_script_has_run(star
         op.cluster.fail("n3")
     op.cluster.restart("n1")
     op.wait(120)
-    assert (op.begun.count("page n3"), notes(op)) == (failures, [])
+    assert (op.begun.count("page n3"), told(op)) == (failures, [])
 
 
 def test_a_restart_neither_repeats_nor_lists_a_reap_whose_script_has_run(start):
@@ -45,7 +45,7 @@ def test_a_restart_neither_repeats_nor_lists_a_reap_whose_script_has_run(start):
     op.cluster.forget("n3")
     op.cluster.restart("n1")
     op.wait(120)
-    assert (op.begun, notes(op)) == (["page n3", "remove n3"], [])
+    assert (op.begun, told(op)) == (["page n3", "remove n3"], [])
 
 
 def skip_running(op):
@@ -105,7 +105,7 @@ def test_only_a_handler_of_user_events_loses_them(start, handler, count):
     op.wait(5)
     op.cluster.restart("n1")
     op.wait(10)
-    assert len(notes(op)) == count
+    assert len(told(op)) == count
 
 
 def test_a_reload_and_changes_of_members_repeat_no_script(start):

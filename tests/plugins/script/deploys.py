@@ -51,6 +51,12 @@ class Deploys(ScriptFleet):
         return self.look("n2").notes
 
     @property
+    def warned(self):
+        """The subjects of n2's problems with the table, without the table's name."""
+        problems = (it for it in self.agent("n2").problems() if it.kind == "plugin")
+        return [problem.subject.partition(" ")[2] for problem in problems]
+
+    @property
     def last(self):
         return [program for program in self.programs if program.life.member == "n2"][-1]
 
