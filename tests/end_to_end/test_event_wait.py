@@ -120,7 +120,7 @@ def test_a_terminal_shows_the_progress_and_a_stopped_agent_is_no_success(pair, t
         ("event -timeout=1s deploy", "-timeout and -plugin need -wait."),
         ("event -plugin=script deploy", "-timeout and -plugin need -wait."),
         ("event -wait -timeout=0s deploy", "-timeout must be longer than 0."),
-        ("deliveries -all -skip=all script", "-all only lists events."),
+        ("deliveries -since=1h -skip=all script", "-since only lists events"),
     ],
 )
 def test_a_wrong_option_is_refused_before_anything_is_sent(command, error):

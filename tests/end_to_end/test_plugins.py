@@ -3,6 +3,7 @@
 import json
 import os
 import pty
+import re
 import signal
 import subprocess
 from pathlib import Path
@@ -159,6 +160,11 @@ def test_a_durable_plugin_receives_unhandled_events_after_a_kill(
     assert diary.lines().count("event three") == 1
 
 
+def status_of(agent: AgentProcess) -> subprocess.CompletedProcess[str]:
+    argv = [SERFCTL, "status", f"-rpc-addr={agent.rpc_addr}"]
+    return subprocess.run(argv, capture_output=True, text=True)
+
+
 def test_a_failing_plugin_is_shown_and_a_reload_of_its_fixed_file_cures_it(
     agents: Agents, tmp_path: Path
 ) -> None:
@@ -168,14 +174,15 @@ def test_a_failing_plugin_is_shown_and_a_reload_of_its_fixed_file_cures_it(
     send_events(agent, *["fail"] * 9, "after")
     until("the plugin is failing", lambda: plugins(agent)["diary"]["state"] == "failing")
     assert "ValueError: no such luck" in plugins(agent)["diary"]["last_error"]
-    assert "plugin diary is failing" in subprocess.run(
-        [SERFCTL, "status", f"-rpc-addr={agent.rpc_addr}"], capture_output=True, text=True
-    ).stdout  # fmt: skip
+    failing = status_of(agent)
+    assert failing.returncode == 1
+    assert re.search("^Error: .*plugin diary .*'fail'.*no such luck", failing.stdout, re.MULTILINE)
     source = tmp_path / "plugins" / "diary.py"
     source.write_text(DIARY.replace('raise ValueError("no such luck")', "pass"))
     agent.signal(signal.SIGHUP)
     diary.wait("event after")
     until("the plugin runs again", lambda: plugins(agent)["diary"]["state"] == "running")
+    assert status_of(agent).returncode == 0
 
 
 def test_new_settings_are_passed_to_the_running_plugin(agents: Agents, tmp_path: Path) -> None:
@@ -230,7 +237,7 @@ def notes_at_a_terminal(agent: AgentProcess, command: str) -> list[str]:
         return [line.strip() for line in iter(lines.readline, "END\n") if line.startswith("Note:")]
 
 
-def test_only_a_person_is_told_of_a_lost_event_and_of_a_file_that_never_runs(
+def test_all_are_warned_of_a_lost_event_and_only_a_person_of_a_file_that_never_runs(
     agents: Agents, tmp_path: Path
 ) -> None:
     diary, dropped = Diary(tmp_path), tmp_path / "dropped"
@@ -240,10 +247,12 @@ def test_only_a_person_is_told_of_a_lost_event_and_of_a_file_that_never_runs(
     assert notes_at_a_terminal(agent, "status") == []
     send_events(agent, "fail")
     until("the event is lost", lambda: plugins(agent)["diary"]["lost"] == 1)
-    [note] = notes_at_a_terminal(agent, "status")
-    assert note.startswith("Note: plugin diary lost an event at 20")
+    assert notes_at_a_terminal(agent, "status") == []
+    shown = status_of(agent).stdout
+    [warning] = re.findall("^Warning: .*plugin diary .*'fail'.*", shown, re.MULTILINE)
     line = DIARY[: DIARY.index("raise ValueError")].count("\n") + 1
-    assert note.endswith(f"diary.py:{line}: user_event('fail'): ValueError: no such luck")
+    assert "user_event('fail'): ValueError: no such luck" in warning
+    assert f"diary.py:{line}" in warning
     for command in "plugins", "reload":
         [note] = notes_at_a_terminal(agent, command)
         assert note.startswith(f"Note: serfd does not run {dropped}/join.sh; ")

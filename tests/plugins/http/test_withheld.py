@@ -138,4 +138,5 @@ def test_a_failed_script_names_its_event_but_not_its_error(cluster, name):
         cluster.user_event(name, "hunter2")
         cluster.run(2)
     (problem,) = get(cluster, "/v1/status")["problems"]
-    assert problem["cause"] == f"script '{problem['subject']}' failed for the event {name!r}"
+    assert (problem["subject"], repr(name) in problem["cause"]) == ("script user", True)
+    assert not any(word in problem["cause"] for word in ("hunter2", "exit status", "'cat'"))
