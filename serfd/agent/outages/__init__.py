@@ -1,8 +1,8 @@
 """What should run but does not, as this node can tell from its own view of the cluster.
 
 `outages` decides when this node may judge, and `rules` judges. `presence` counts the instances of
-expected services, and `expected_service` judges those. These last three do no I/O, and their times
-are monotonic seconds.
+expected services, `expected_service` judges those, and `absences` knows who keeps dropping out.
+These last four do no I/O, and their times are monotonic seconds.
 
 Words:
 

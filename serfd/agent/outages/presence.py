@@ -13,8 +13,8 @@ from serfd.agent.outages.outage import DOWN_TAG
 from serfd.events import Instance, Member, health_in
 
 RESTART_TIME = 15.0
-"""Seconds for which a healthy instance that has vanished still counts as present, so that a restart
-of its container or of serfd raises nothing."""
+"""Seconds that a restart of serfd or of a container may take without an alert. For this long, a
+failed member is pending, and a healthy instance that has vanished still counts as present."""
 REMEMBERED_MAX = 64
 """The most members that are remembered for one service as having lost an instance, or served."""
 
