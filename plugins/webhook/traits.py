@@ -13,16 +13,20 @@ def traits_of(table: Mapping[str, Any]) -> Traits:
     has_once = typed(table.get("once"), bool) is True
     wants_order = typed(table.get("in_order"), bool) is not False
     is_in_order = has_once and wants_order and any(map(is_for_user, events))
-    terms = terms_for(events, has_once=has_once, is_in_order=is_in_order)
+    terms = terms_for(events, table.get("format"), has_once=has_once, is_in_order=is_in_order)
     return Traits(has_handlers=True, needs_once=is_in_order, terms=terms)
 
 
-def terms_for(events: Iterable[str], *, has_once: bool, is_in_order: bool) -> Terms:
-    """Return the terms for the setting `events`."""
+def terms_for(
+    events: Iterable[str], post_format: object, *, has_once: bool, is_in_order: bool
+) -> Terms:
+    """Return the terms for the settings `events` and `format`."""
     return Terms(
         takes_rows=True,
         filters=frozenset(events),
         shares_events=has_once,
+        # Alerts are stored and repeated instead, and an old change would raise a false one.
+        stores_changes=post_format != "alertmanager",
         # The plugin's own `once` posts all events in the order of their arrival.
         lets_changes_pass=is_in_order or not has_once,
     )

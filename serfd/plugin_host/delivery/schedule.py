@@ -54,7 +54,8 @@ class Schedule:
             return None
         row = rows.get(waiting.first())
         if row is not None and row.due and self._may_be_overtaken(row):
-            return rows.get(waiting.first(is_change=True), row)
+            change = rows.get(waiting.first(is_change=True), row)
+            return row if self._goes_before(row, change) else change
         return row
 
     def is_first(self, row: Row) -> bool:
@@ -121,6 +122,13 @@ class Schedule:
         waited = self._table.date() - row.queued_at if row.queued_at else 0.0
         pause = row.due - context.clock.seconds()
         return bool(waited + pause >= context.plugin.agent.hook_timeout)
+
+    def _goes_before(self, user_event: Row, change: Row) -> bool:
+        """Return whether a user event takes its turn back from a change that is postponed too."""
+        # With `once`, the user event may be due for long, while another member has its turn.
+        if not change.due or self._context.terms.shares_events:
+            return False
+        return user_event.due <= max(change.due, self._context.clock.seconds())
 
     def _pause_before(self, row: Row) -> Wait | None:
         """Return the rest of the row's own pause, or of the plugin's backoff, which a stop ends."""

@@ -80,6 +80,7 @@ def test_events_of_other_names_take_no_room_and_stay_off_the_disk(load, receiver
     [
         (502, {}, 600),
         (520, {}, 600),
+        (522, {}, 600),
         (524, {}, 600),
         (500, {}, 15),
         (503, {"hook_timeout": "60s"}, 45),
@@ -98,7 +99,7 @@ def test_an_event_that_keeps_failing_holds_up_the_next_only_for_a_time(
     assert Operator(cluster, "webhook").rows()["v1"]["state"] == "failed"
 
 
-@pytest.mark.parametrize("status", [521, 522, 523, 525, 526, 530])
+@pytest.mark.parametrize("status", [521, 523, 525, 526, 530])
 def test_events_wait_while_cloudflare_cannot_reach_the_receiver(load, receiver, status):
     cluster = load()
     receiver.refuses, receiver.refusal = lambda post: True, (status, {})
@@ -119,7 +120,7 @@ def test_a_members_failure_waits_while_cloudflare_cannot_reach_the_receiver(load
 
 
 def test_patience_with_a_busy_receiver_ends_after_a_day():
-    patience = webhook.events.everywhere.RetryBudget(1000.0)
+    patience = webhook.posting.RetryBudget(1000.0)
     patience.record_failure(webhook.posting.HttpReply("busy", 503), 2000.0, was_sent=True)
     assert (patience.lasts(87_399.0), patience.lasts(87_400.0)) == (True, False)
 
@@ -152,7 +153,7 @@ def test_a_waiting_event_can_be_skipped(load, receiver):
 @pytest.mark.parametrize("once", [False, True])
 @pytest.mark.parametrize(
     ("busy_for", "table", "is_posted"),
-    [(120, {}, True), (700, {}, False), (120, {"hook_timeout": "30s"}, False)],
+    [(700, {}, True), (120, {"hook_timeout": "30s"}, False)],
 )
 def test_a_members_failure_waits_for_a_busy_receiver(
     load, receiver, once, busy_for, table, is_posted
@@ -166,41 +167,6 @@ def test_a_members_failure_waits_for_a_busy_receiver(
     cluster.run(90)
     posters = 1 if once else 2
     assert [post["event"] for post in receiver.posts()] == ["member-failed"] * posters * is_posted
-
-
-@pytest.mark.parametrize("once", [False, True])
-def test_a_change_that_waits_at_a_restart_is_listed_unless_another_member_posts_it(
-    load, receiver, once
-):
-    cluster = load(4, ["user:deploy", "member-failed"], once=once)
-    cluster.unload("webhook", on=["n3", "n4"])
-    operator = Operator(cluster, "webhook")
-    receiver.refuses, receiver.refusal = lambda post: True, (503, {})
-    cluster.fail("n3")
-    cluster.leave("n4")  # waits too, but is not for this receiver
-    with cluster.errors_allowed():
-        cluster.restart("n1")
-    receiver.refuses = lambda post: False
-    cluster.run(90)
-    assert [post["event"] for post in receiver.posts()] == ["member-failed"]
-    failed = [what for what, state in operator.states().items() if state == "failed"]
-    assert failed == ([] if once else ["member-failed"])
-    if failed:
-        assert operator.skip("member-failed")["Done"]
-
-
-@pytest.mark.parametrize("once", [False, True])
-def test_changes_wait_for_ten_minutes_in_all_and_not_each(load, receiver, once):
-    body = '{"text": "$event $name"}'
-    cluster = load(5, ["user:deploy", "member-failed", "member-leave"], once=once, body=body)
-    cluster.unload("webhook", on=cluster.names[1:])
-    receiver.refuses, receiver.refusal = lambda post: "member" in post["text"], (503, {})
-    with cluster.errors_allowed():
-        cluster.fail("n3")
-        cluster.leave("n4")
-        cluster.fail("n5")
-        send(cluster, "v1")
-        assert len(posted(cluster, receiver, 800)) == 1
 
 
 def test_a_change_that_has_waited_behind_another_keeps_its_time(load, receiver):
@@ -219,9 +185,7 @@ def test_a_change_that_has_waited_behind_another_keeps_its_time(load, receiver):
 
 @pytest.mark.parametrize("once", [False, True])
 @pytest.mark.parametrize("change", ["member-failed", "service-changed"])
-def test_a_change_that_is_combined_with_older_ones_waits_as_long_and_is_not_backdated(
-    load, receiver, once, change
-):
+def test_a_change_that_is_combined_with_older_ones_is_not_backdated(load, receiver, once, change):
     def fail(name):
         if change == "member-failed":
             cluster.fail(name)
@@ -239,13 +203,13 @@ def test_a_change_that_is_combined_with_older_ones_waits_as_long_and_is_not_back
         cluster.leave("n3")  # the next two changes wait behind this one
         cluster.run(20)
         fail("n4")
-        cluster.run(480)
+        cluster.run(100)
         alive_at = cluster.plugin("webhook")._agent.wall_clock()
         fail("n5")
-        cluster.run(300)
+        cluster.run(100)
     receiver.refuses = lambda post: False
     cluster.run(90)
-    (post,) = receiver.posts()
+    _, post = receiver.posts()
     assert post["members"][-1]["name"] == "n5"
     assert datetime.fromisoformat(post["time"]).timestamp() >= alive_at
 

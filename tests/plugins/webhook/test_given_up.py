@@ -7,6 +7,7 @@ from base64 import b64decode
 import pytest
 
 from tests.plugin_host.dead_letters.operating import Operator
+from tests.plugins.webhook.webhook_host import send
 
 pytestmark = pytest.mark.slow
 
@@ -41,7 +42,7 @@ def test_an_event_is_listed_after_a_long_outage(cluster, receiver, url, tmp_path
     cluster.user_event("deploy", b"v1")
     row = listed(cluster)["v1"]
     assert (row["state"], row["attempts"]) == ("failed", len(receiver.posts()))
-    assert row["error"] == f"http://{receiver.address} did not accept the post: status 503"
+    assert row["error"].startswith(f"http://{receiver.address} did not accept the post (status 503")
     assert cluster.stats().lost == 1
     assert any("serfctl deliveries webhook" in it.remedy for it in cluster.problems())
     assert [b64decode(it["event"]["payload"]) for it in set_aside(tmp_path)] == [b"v1"] * durable
@@ -85,21 +86,71 @@ def test_a_post_that_does_not_fit_into_the_queue_is_listed(cluster, url, monkeyp
     assert cluster.stats().lost == 1
 
 
-@pytest.mark.parametrize("own_process", [False, True])
-def test_a_reload_ends_the_warning_of_a_member_that_may_never_post_again(cluster, url, own_process):
-    table = {
-        "url": url,
-        "events": ["user"],
-        "once": True,
-        "in_order": False,
-        "own_process": own_process,
-    }
+@pytest.mark.parametrize("table", [{}, {"once": True}, {"once": True, "in_order": False}])
+@pytest.mark.parametrize("status", [403, 500])
+def test_a_post_that_is_given_up_is_one_warning(cluster, receiver, url, table, status):
+    table = {"url": url, "events": ["user:deploy"], **table}
     cluster.load("webhook", **table)
+    receiver.answer = (status, {})
     cluster.user_event("deploy", b"v1")
-    cluster.run(10)
-    assert [problem.kind for problem in cluster.problems()] == ["webhook"]
+    cluster.run(90)
+    [problem] = cluster.problems()
+    assert (problem.subject, f"status {status}" in problem.cause) == ("webhook user:deploy", True)
     cluster.reload(**table)
+    assert cluster.problems() == [problem]
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_a_change_that_is_given_up_is_one_warning_until_a_success_replaces_it(
+    cluster, receiver, url, once
+):
+    cluster.load("webhook", url=url, events=["member-update"], once=once)
+    cluster.update_tags("n2", role="a")
+    cluster.run(10)
+    [problem] = cluster.problems()
+    assert (problem.subject, "check url" in problem.cause) == ("webhook member-update", True)
+    receiver.answer = (200, {})
+    cluster.update_tags("n2", role="b")
+    cluster.run(10)
     assert cluster.problems() == []
+
+
+def test_a_retry_that_waits_for_the_receiver_is_one_warning_with_the_new_error(
+    cluster, receiver, url
+):
+    cluster.load("webhook", url=url, events=["user:deploy"])
+    cluster.user_event("deploy", b"v1")
+    receiver.answer = (503, {})
+    Operator(cluster, "webhook").retry("v1")
+    cluster.run(90)
+    [problem] = cluster.problems()
+    assert (problem.kind, "status 503" in problem.cause) == ("plugin", True)
+    receiver.answer = (200, {})
+    cluster.run(70)
+    assert cluster.problems() == []
+
+
+@pytest.mark.parametrize("events", [["member-leave"], ["user"], ["problems"]])
+def test_a_receiver_that_is_down_is_one_warning_until_it_is_back(cluster, receiver, url, events):
+    cluster.load("webhook", url=url, events=events)
+    receiver.answer = (503, {})
+    cluster.set_service("n1", "shop", "critical")
+    send(cluster, "v1")
+    cluster.leave("n2")
+    cluster.run(120)
+    assert [problem.kind for problem in cluster.problems()].count("webhook") == 1
+    assert "plugin" not in [problem.kind for problem in cluster.problems()]
+    receiver.answer = (200, {})
+    cluster.run(70)
+    assert {"plugin", "webhook"}.isdisjoint(problem.kind for problem in cluster.problems())
+
+
+def test_an_event_that_is_given_up_does_not_hide_that_posts_of_problems_fail(cluster, url):
+    cluster.load("webhook", url=url, events=["problems", "user:deploy"])
+    cluster.fail("n2")
+    cluster.run(60)
+    cluster.user_event("deploy", b"v1")
+    assert {"plugin", "webhook"} <= {problem.kind for problem in cluster.problems()}
 
 
 def test_a_reload_keeps_the_warning_while_posts_of_problems_fail(cluster, url):

@@ -1,6 +1,7 @@
 """The `webhook` takes its rows: a post is listed, retried and stored as a script's run is."""
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from tests.plugin_host.dead_letters.operating import Operator, refusal
 from tests.plugin_host.snapshots import snapshots  # noqa: F401 - a fixture
@@ -43,13 +44,34 @@ def test_a_kill_does_not_drop_a_post_that_the_receiver_has_put_off(start, receiv
     assert posted(op.cluster, receiver) == ["v1", "v2"]
 
 
-def test_a_post_that_the_receiver_may_have_handled_is_listed_after_a_kill(start, receiver):
+def hang(op):
+    """Let each request reach the receiver, but its answer never arrive."""
+    agent = op.cluster.plugin("webhook")._agent
+
+    def in_thread(work, *arguments):
+        work(*arguments)
+        return Deferred()
+
+    agent.in_thread = in_thread
+
+
+def test_a_post_whose_answer_is_still_awaited_is_listed_after_a_kill(start, receiver):
     op = start()
-    receiver.answers = [(504, {})]
+    hang(op)
     op.send("v1", wait=0.2)
     kill_and_restart(op)
     assert posted(op.cluster, receiver) == ["v1"]
     assert op.rows()["v1"]["error"].startswith("interrupted")
+
+
+def test_the_attempts_of_a_post_go_on_after_a_kill_with_the_same_id(start, receiver):
+    op = start()
+    receiver.answers = [(504, {})]
+    op.send("v1", wait=0.2)
+    kill_and_restart(op)
+    op.wait(20)
+    first, second = receiver.posts()
+    assert (first, op.states()) == (second, {"v1": "handled"})
 
 
 @pytest.mark.parametrize("table", [{}, SHARED])
@@ -108,15 +130,23 @@ def test_a_change_that_equals_a_refused_one_is_posted_once(start, receiver):
     assert len(receiver.posts()) == 4
 
 
+def test_a_post_whose_answer_is_still_awaited_is_listed_if_a_reload_cuts_it_off(start, receiver):
+    op = start(timeout="25s")
+    hang(op)
+    op.send("v1", wait=0.2)
+    op.cluster.reload(on="n1", rate=5, url=f"http://{receiver.address}", events=["user"])
+    assert posted(op.cluster, receiver) == ["v1"]
+    assert op.rows()["v1"]["error"].startswith("interrupted")
+    op.retry("v1")
+    assert posted(op.cluster, receiver) == ["v1"]
+
+
 @pytest.mark.parametrize("own_process", [False, True])
-def test_such_a_post_is_also_listed_if_a_reload_cuts_it_off(start, receiver, own_process):
+def test_the_attempts_of_a_post_go_on_after_a_reload(start, receiver, own_process):
     op = start(own_process=own_process)
     receiver.refuses, receiver.refusal = lambda post: True, (504, {})
     op.send("v1", wait=0.2)
     table = {"url": f"http://{receiver.address}", "events": ["user"], "own_process": own_process}
     op.cluster.reload(on="n1", rate=5, **table)
     receiver.refuses = lambda post: False
-    assert posted(op.cluster, receiver) == []
-    assert op.rows()["v1"]["error"].startswith("interrupted")
-    op.retry("v1")
-    assert posted(op.cluster, receiver) == ["v1"]
+    assert posted(op.cluster, receiver, 70) == ["v1"]
