@@ -117,6 +117,7 @@ def test_a_failed_deploy_raises_one_alert_that_only_a_repair_ends(site, alerts, 
     assert alerts(30) == [("firing", DEPLOY)]
     site.cluster.reload("job")
     site.cluster.restart("n1")
+    assert not site.cluster.problems()[0].may_pass  # its minute does not begin again
     assert alerts() == []
     (problem,) = problems_of_all(site)
     assert (problem["subject"], "'deploy'" in problem["cause"]) == (DEPLOY, True)
