@@ -364,3 +364,15 @@ def test_three_failed_calls_in_a_row_make_the_same_warning_an_error(site, remedy
     else:
         site.skip("all")
     assert status() == ("running", [])
+
+
+@pytest.mark.parametrize("resync_members", [False, True])
+def test_a_plugin_that_is_failing_for_members_has_an_error(site, resync_members):
+    site.handle("hook", "member-join", "member-leave", "member-failed")
+    site.cluster.reload("job", resync_members=resync_members)
+    site.break_down()
+    for name in "n4", "n5", "n6", "n7":
+        site.cluster.join(name)
+    site.wait(30)
+    assert site.cluster.stats("job").state == "failing"
+    assert [problem.severity for problem in site.cluster.problems()] == ["error"]
