@@ -12,6 +12,7 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred
 
 from serfd.hooks import Agent, Selection, Status
+from serfd.hooks._bundled import follow_missing_members
 
 from .messages import (
     IN,
@@ -88,6 +89,7 @@ class Responder:
         alive = self.agent.watch(Selection(statuses=[Status.ALIVE]), self._changed, trusted=False)
         self.agent.on_trust_change(lambda _: self._clear_cache())
         self._zone = Zone(self.agent, alive, rules)
+        follow_missing_members(self.agent, self._missing_changed)
         self._records = Records(
             self._zone, options, serial=lambda: alive.version, order=self._choose_and_order
         )
@@ -211,11 +213,18 @@ class Responder:
 
     def _changed(self, _: object = None) -> None:
         """Let the cache expire soon if a member or service that it depends on has changed."""
+        if self._zone.has_changed():
+            self._expire_soon()
+
+    def _missing_changed(self) -> None:
+        self._zone.missing_changed()
+        self._expire_soon()
+
+    def _expire_soon(self) -> None:
         # The cache lasts for a pause after its last renewal, so that constant changes do not keep
         # the node encoding records.
-        if self._zone.has_changed():
-            pause = RENEWAL_PAUSE * min(self._zone.hosts_examined, 5 * HOSTS_MAX)
-            self._expires_at = min(self._expires_at, self._renewed_at + pause)
+        pause = RENEWAL_PAUSE * min(self._zone.hosts_examined, 5 * HOSTS_MAX)
+        self._expires_at = min(self._expires_at, self._renewed_at + pause)
 
     def _choose_and_order(self, hosts: Sequence[Host]) -> Sequence[Host]:
         chosen = self.rng.sample(hosts, min(len(hosts), HOSTS_MAX))

@@ -49,7 +49,7 @@ def test_the_tests_of_a_new_plugin_pass(run, tmp_path, name):
 @pytest.mark.parametrize(
     ("right", "wrong"),
     [
-        ('status="failed"', 'status="left"'),
+        ("missing_members()", "members()"),
         ("event.text", "event.payload"),
         ("failed[: settings.names_max]", "failed"),
         ('if query.name != "notes"', "if False"),

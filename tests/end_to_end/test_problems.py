@@ -98,7 +98,7 @@ def test_strict_fails_for_a_member_that_is_only_remembered_until_it_is_given_up(
         True,
         True,
     )
-    assert (run("status", "-all")[0], list(first.statuses())) == (0, ["a"])
+    assert (run("status", "-all")[0], list(first.statuses())) == (1, ["a"])
     assert run("force-leave", "b") == (0, "", "")
     assert run("status", "-all", "-strict")[:2] == (
         0, "Cluster:  no problems; 1 of 1 members answered\n",

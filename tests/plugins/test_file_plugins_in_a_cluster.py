@@ -8,11 +8,11 @@ SETTLED = 60.0
 """Seconds, longer than any of these plugins waits before it writes."""
 
 
-def test_hosts_lists_the_members_that_are_alive(serf_cluster, tmp_path):
+def test_hosts_can_list_only_the_members_that_are_alive(serf_cluster, tmp_path):
     target = tmp_path / "hosts"
     target.write_text("127.0.0.1 localhost\n")
     cluster = serf_cluster(4)
-    cluster.load("hosts", target=target)
+    cluster.load("hosts", target=target, statuses=["alive"])
     cluster.fail("n3")
     cluster.run(SETTLED)
     lines = target.read_text().splitlines()

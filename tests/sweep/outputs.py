@@ -76,7 +76,7 @@ _WORKING_QUERY = "status=alive&exclude=health=critical&exclude=health=maint"
 
 OUTPUTS = {
     "template": File("template", template=str(Path(__file__).with_name("backends.j2"))),
-    "hosts": File("hosts"),
+    "hosts": File("hosts", statuses=["alive"]),  # as a pool
     "prometheus_sd": File("prometheus_sd", port=80),
     "dns": Dns(),
     "consul": Http("/v1/health/service/web?passing"),

@@ -56,7 +56,7 @@ def test_a_host_of_an_autoscaling_group_returns_from_a_reboot_and_goes_without_a
         # host2 is overdue later than host3 could be, so its alert ends the wait for one of host3.
         two.run("serfctl maint -enable -until-restart")
         one.run("until grep host2 /srv/posts; do sleep 1; done", limit=120)
-        assert "host3" not in one.run("cat /srv/posts; serfctl status -all")
+        assert "host3" not in one.run("cat /srv/posts; serfctl status -all || true")
     finally:
         one.run("systemctl stop receiver")
         three.power_on()

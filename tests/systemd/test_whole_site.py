@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
@@ -197,7 +198,8 @@ def after_a_closed_port(site: Site) -> Iterator[None]:
     three.until(REQUEST)
     holder.run("nft delete table inet mistake")
     yield
-    until("the problem ends", lambda: words not in three.run("serfctl status -all"), limit=120)
+    shown = partial(three.run, "serfctl status -all || true")  # it fails while the job is down
+    until("the problem ends", lambda: words not in shown(), limit=120)
 
 
 def check_database_outage(site: Site) -> None:

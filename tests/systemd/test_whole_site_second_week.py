@@ -60,7 +60,7 @@ def check_files(week: SecondWeek) -> None:
     one.write("~/shop/place.toml", 'tags = { place = "cellar" }\n')
     assert "different files" in one.fails(PUSH, limit=DEPLOY_LIMIT)
     assert names(one, "members -tag place=cellar") == ["one", "three"]
-    assert "job 'same-files' has failed" in one.run("serfctl status -all")
+    assert "job 'same-files' has failed" in one.run("serfctl status -all || true")
     two.run("systemctl start ssh")
 
 
@@ -110,7 +110,7 @@ def closed_https_port(week: SecondWeek) -> Iterator[None]:
     *balancers, three = week.site.hosts
 
     def timed_out() -> set[str]:
-        shown = three.run("serfctl status -all")
+        shown = three.run("serfctl status -all || true")
         return set(re.findall(r"job '(\S+)' has failed: exit status 28", shown))
 
     assert timed_out() == set()

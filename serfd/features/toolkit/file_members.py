@@ -15,13 +15,15 @@ from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
 from serfd.agent.view.may_act import is_usual_distrust
+from serfd.agent.view.selection import Selection
+from serfd.agent.view.watches import Watch
 from serfd.base.problems import NodeProblem, ProblemSlot
-from serfd.events import Member, Trust
+from serfd.events import LIVING, Member, Trust
 from serfd.features.toolkit.file_on_disk import FileOnDisk
 from serfd.features.toolkit.file_settings import FileSettings, selection_of
 from serfd.features.toolkit.file_verdict import FileVerdict, judge
 from serfd.features.toolkit.kept_list import KeptList, with_critical_as
-from serfd.features.toolkit.remembered import Remembered
+from serfd.features.toolkit.remembered import Remembered, displaced
 from serfd.features.toolkit.run_progress import service_names
 from serfd.features.toolkit.runs import Runs, watch_served
 from serfd.plugin_host.api.plugin_agent import PluginAgent
@@ -52,6 +54,8 @@ class FileMembers:
     _: KW_ONLY
     is_for_monitoring: bool
     """Whether a critical instance counts for `service`, unless `exclude` has `health=critical`."""
+    is_for_names: bool
+    """Whether `failed` covers every missing member whose address no other has taken."""
 
     def __post_init__(self) -> None:
         self._problem = ProblemSlot(self.agent.report_problem)
@@ -63,7 +67,8 @@ class FileMembers:
     @property
     def version(self) -> object:
         """A value that differs whenever the selected members may differ."""
-        return self._watch.version, None if self._remembered is None else self._remembered.by_name
+        remembered = None if self._remembered is None else self._remembered.by_name
+        return self._watch.version, remembered, self._displaced()
 
     def selected(self, *, has_template: bool) -> Selected:
         """Return the members that the settings select now.
@@ -81,6 +86,8 @@ class FileMembers:
                 else with_critical_as("passing", member)
                 for member in self._remembered.added_to(members, self._selects_remembered)
             )
+        if nameless := self._displaced():
+            members = tuple(member for member in members if member.name not in nameless)
         return Selected(members, self.agent.trust, self._watch.is_complete)
 
     async def to_write(
@@ -155,9 +162,20 @@ class FileMembers:
             counts_critical=self.is_for_monitoring and "health=critical" not in settings.exclude,
         )
         has_failed = "failed" in settings.statuses
-        self._remembered = Remembered(agent, self.runs.follow) if has_failed else None
-        """The failed members that the member list lacks since a restart, if the file lists such."""
+        self._remembered: Remembered | None = None
+        """The failed members that the member list may lack, if the file lists such."""
+        self._living: Watch | None = None
+        """Those that may take a missing member's address, whether or not the file selects them."""
+        if has_failed:
+            self._remembered = Remembered(agent, self.runs.follow, with_rebooting=self.is_for_names)
+        if has_failed and self.is_for_names:
+            self._living = agent.watch(Selection(statuses=LIVING), self.runs.follow, trusted=False)
         self._kept_list = KeptList(agent, settings, self._replacement_changed)
+
+    def _displaced(self) -> set[str]:
+        if self._living is None or self._remembered is None or not self._remembered.by_name:
+            return set()
+        return displaced(self._remembered.by_name.values(), self._living.members)
 
     def _selects_remembered(self, member: Member) -> bool:
         names = service_names(self.settings().service)
@@ -171,6 +189,8 @@ class FileMembers:
         self._kept_list.close()
         if self._remembered is not None:
             self._remembered.close()
+        if self._living is not None:
+            self._living.close()
 
     def _replacement_changed(self) -> None:
         # Until the first run has read the members, no further run is needed.

@@ -21,6 +21,9 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     _is_for_monitoring: ClassVar[bool] = False
     """True in the plugin `prometheus_sd`, whose file also lists what has stopped working."""
 
+    _is_for_names: ClassVar[bool] = False
+    """True in the plugin `hosts`, whose file leads from each name to the host, running or not."""
+
     target: str
     """The file to write, an absolute path."""
 

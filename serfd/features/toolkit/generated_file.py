@@ -94,6 +94,7 @@ class GeneratedFile:
             self._disk,
             self.changed,
             is_for_monitoring=settings._is_for_monitoring,
+            is_for_names=settings._is_for_names,
         )
         self._me = agent.watch(
             lambda member: member.name == agent.name, self._runs.follow, trusted=False

@@ -53,7 +53,7 @@ def test_a_node_that_nobody_follows_gives_the_same_list(shop):
     assert ("service", "", "web", "") in shop.down()
 
 
-def test_status_names_cause_and_remedy_and_only_strict_fails(shop):
+def test_status_names_cause_and_remedy_and_only_strict_counts_instances(shop):
     shop = shop()
     shop.cluster.update_tags("n2", role="web", health="critical")
     shop.cluster.update_tags("n4", role="web")
@@ -71,7 +71,8 @@ def test_status_names_cause_and_remedy_and_only_strict_fails(shop):
         "Services: shop: 0 of 1 healthy; critical: n3",
         "web: 1 of 2 healthy; critical: n2",
     ]  # fmt: skip
-    assert (faults, strict) == ([], ["1 service(s) down", "1 member(s) down", "2 instance(s) down"])
+    assert faults == ["1 service(s) down", "1 member(s) down"]
+    assert strict == [*faults, "2 instance(s) down"]
 
 
 @pytest.mark.parametrize("check", ["service:cart", "own-id", "follower:cart"])
@@ -92,7 +93,7 @@ def test_the_problem_of_a_check_stands_for_its_instance_whatever_its_id(shop, ch
     assert "1 instance(s) down" in strict
 
 
-def test_an_outage_that_a_member_reports_fails_strict_and_a_warning_does_not(shop):
+def test_an_outage_that_a_member_reports_fails_status_and_a_warning_does_not(shop):
     shop = shop()
     shop.agent("n2").report_problem(NodeProblem("file", "the disk is full", "free it"))
     assert shop.status()[1:] == ([], [])
@@ -102,7 +103,22 @@ def test_an_outage_that_a_member_reports_fails_strict_and_a_warning_does_not(sho
         "Cluster: 1 outage(s), 1 warning(s); 4 of 4 members answered",
         "Down: n2: backup failed",
     ]
-    assert (faults, strict) == ([], ["1 other outage(s)"])
+    assert faults == strict == ["1 other outage(s)"]
+
+
+@pytest.mark.parametrize("kind", ["check", "deploy", "return"])
+def test_an_outage_of_what_runs_on_one_member_fails_only_strict(shop, kind):
+    shop = shop()
+    shop.agent("n2").report_problem(NodeProblem(kind, "it is out", "fix it", is_outage=True))
+    assert shop.status()[1:] == ([], ["1 other outage(s)"])
+
+
+def test_a_service_that_is_starting_fails_only_strict(shop):
+    shop = shop()
+    shop.cluster.set_service("n2", "cart", "critical")
+    assert shop.status()[1:] == ([], ["1 service(s) down", "1 instance(s) down"])
+    shop.cluster.run(31)
+    assert shop.status()[1] == ["1 service(s) down"]
 
 
 def test_a_member_that_a_person_has_taken_out_may_stay_away(shop):
@@ -128,7 +144,8 @@ def test_a_host_that_does_not_return_from_its_reboot_is_down_after_return_timeou
     assert shop.follower("n1").ever_alerted() == shop.down("n2") == SHOP_ON_N3
     lines, faults, _ = shop.status()
     assert "Down: n3: not back from a reboot or a deploy within return_timeout" in lines
-    assert (lines[-1], faults) == ("Services: shop: 0 of 1 healthy; critical: n3", [])
+    assert lines[-1] == "Services: shop: 0 of 1 healthy; critical: n3"
+    assert faults == ["1 service(s) down", "1 member(s) down"]
     shop.agent("n4").force_leave("n3")
     shop.cluster.run(2)
     assert shop.down("n1") == shop.down("n2") == shop.down("n4") == set()

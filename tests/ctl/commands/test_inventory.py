@@ -34,6 +34,7 @@ def test_members_are_hosts_in_groups_by_status_and_tag(listed):
         member_map("web2", Tags={"role": "web", "dc": "us-east"}, Addr=bytes(15) + b"\1"),
         member_map("web1", Tags={"role": "web", "canary": ""}),
         member_map("db_1.example.org", Status="failed"),
+        argv=("-list", "-status=alive|failed"),
     )
     assert warnings == []
     assert found["_meta"] == {
@@ -66,7 +67,8 @@ def test_members_are_hosts_in_groups_by_status_and_tag(listed):
 
 
 def test_a_member_that_failed_before_the_agents_restart_is_a_host(listed):
-    found, _ = listed(member_map("web2"), Missing=[member_map("web1", Status="failed")])
+    argv = "-list", "-status=alive|failed"
+    found, _ = listed(member_map("web2"), Missing=[member_map("web1", Status="failed")], argv=argv)
     assert groups(found) == {
         "serf": ["web1", "web2"],
         "status_alive": ["web2"],
@@ -81,15 +83,15 @@ def test_an_empty_cluster_is_a_valid_inventory(listed):
 @pytest.mark.parametrize(
     ("argv", "status", "tags"),
     [
-        ((), b"\xa5alive", b"\x80"),
+        ((), b"\xb0(?:alive|failed)", b"\x80"),
         (
-            ("-status", "alive|failed", "-tag=role=web"),
-            b"\xb0(?:alive|failed)",
+            ("-status", "alive", "-tag=role=web"),
+            b"\xa5alive",
             b"\x81\xa4role\xa3web",
         ),
     ],
 )
-def test_only_members_that_are_alive_are_asked_for_by_default(run, argv, status, tags):
+def test_living_and_failed_members_are_asked_for_by_default(run, argv, status, tags):
     with RecordedAgent(HELLO + reply(2, "", {"Members": []})) as agent:
         assert run("inventory", "-list", *argv, "-rpc-addr", agent.address)[0] == 0
     assert agent.received.endswith(b"\xa6Status" + status + b"\xa4Tags" + tags)
@@ -184,3 +186,26 @@ def test_serfds_internal_tags_are_left_out_without_a_warning(listed):
     found, warnings = listed(member_map("web1", Tags=tags))
     assert found["_meta"]["hostvars"]["web1"]["serf_tags"] == {}
     assert warnings == []
+
+
+def test_hosts_that_are_down_or_rebooting_are_named(listed):
+    found, warnings = listed(
+        member_map("web1"),
+        member_map("web2", Status="failed"),
+        Missing=[member_map("db1", Status="failed")],
+        ExpectedBack=["db2"],
+    )
+    assert groups(found)["serf"] == ["web1"]
+    assert [each.removeprefix("serfctl inventory: left out member ") for each in warnings] == [
+        "'db1': it has failed", "'web2': it has failed", "'db2': it has shut down and is not back"
+    ]  # fmt: skip
+
+
+def test_a_member_that_is_cut_off_prints_no_inventory_unless_a_status_is_written(run, listed):
+    body = {"Members": [member_map("web1")], "Doubts": ["isolated"]}
+    with RecordedAgent(HELLO + reply(2, "", body)) as agent:
+        code, out, err = run("inventory", "-list", "-rpc-addr", agent.address)
+    assert (code, out) == (1, "")
+    assert "cannot tell who is alive; isolated" in err
+    found, warnings = listed(member_map("web1"), argv=("-list", "-status=failed"), Doubts=["x"])
+    assert (groups(found)["serf"], warnings) == (["web1"], [])

@@ -6,6 +6,8 @@ import pytest
 from serfd.base.errors import WireError
 from serfd.events import Service
 from serfd.protocol.gossip.disputes import STREAMS_MAX
+from serfd.protocol.serf import missing as missing_module
+from serfd.protocol.serf.known_hosts import KnownHosts
 from serfd.protocol.serf.missing import INSTANCES_MAX, LEAVES_MAX
 from serfd.protocol.wire.maintenance_marks import with_mark
 from serfd.protocol.wire.missing_messages import (
@@ -51,8 +53,31 @@ def test_a_node_that_is_cut_off_passes_on_none_of_the_failures_that_it_sees():
 
 
 def test_living_members_old_rows_and_times_ahead_of_the_clock_are_ignored(missing):
+    missing.keeps_reaped = False
     rows = [row(b"n0"), row(b"n1"), row(b"old", age=1e6), row(b"x", 999), row(b"y" * 999)]
     assert merge(missing, [*rows, row(b"\xffgone")]) == ["\udcffgone"]
+
+
+def test_only_the_latest_reaped_members_are_taken_and_no_peer_brings_the_others_back(missing):
+    rows = [row(b"gone%d" % number, age=1e6 + number) for number in range(3000)]
+    latest = {f"gone{number}" for number in range(missing_module.REAPED_MAX)}
+    assert set(merge(missing, rows)) == set(missing.reaped_names()) == latest
+    version = missing.version
+    merge(missing, rows)
+    assert missing.version == version
+
+
+@pytest.mark.parametrize(("days", "names"), [(2, []), (29, []), (31, ["gone"])])
+def test_an_expired_leave_does_nothing_but_end_an_absence(missing, days, names):
+    merge(missing, leaves=[LeaveRow(b"gone", 5, days * 86_400.0)])
+    assert not any([missing.has_left("gone"), missing.remembers("gone"), missing.leave_ages()])
+    assert merge(missing, [row(b"gone", 5, age=40 * 86_400.0)]) == names
+
+
+@pytest.mark.parametrize(("age", "is_known"), [(60.0, True), (1e6, False)])
+def test_the_address_of_a_reaped_member_is_not_known(missing, age, is_known):
+    merge(missing, [row(b"gone", age=age)])
+    assert ("10.0.0.9" in KnownHosts(missing.members, missing)) is is_known
 
 
 @pytest.mark.parametrize(("left_at", "names"), [(4, ["gone"]), (5, []), (6, [])])
