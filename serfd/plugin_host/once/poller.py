@@ -117,11 +117,11 @@ class Poller:
     async def fetch_receipts(self, events: Iterable[UserEvent]) -> None:
         """Ask all members that have the plugin for the receipts of these events."""
         poll = Poll(Purpose.CHECK, list(map(user_item, events)))
-        for wave in _in_waves(self._ledger.peers.known):
+        for wave in in_waves(self._ledger.peers.known):
             await self._ask_together(poll, wave)
 
     async def inquire(self, events: Iterable[UserEvent], members: set[str]) -> Inquiry:
-        """Ask members what has become of failed events, and give the ledger their receipts.
+        """Ask living members what has become of failed events; give the ledger their receipts.
 
         The ledger is not told of silent members, as that would shorten a claim's wait for them.
         """
@@ -141,7 +141,7 @@ class Poller:
                     if entry.is_superseded:
                         found.superseded.add(event_of[item])
 
-        for wave in _in_waves(members & self._view.others()):
+        for wave in in_waves(members):
             await gathered([Deferred.fromCoroutine(ask(member)) for member in wave])
         return found
 
@@ -167,7 +167,7 @@ class Poller:
         reached = self._view.others()
         lacking: set[str] = set()
         for part in _in_parts(items):
-            for wave in _in_waves(reached - lacking):
+            for wave in in_waves(reached - lacking):
                 said = await gathered([self._request(member, poll, part) for member in wave])
                 for member, answer in zip(wave, said, strict=True):
                     if answer is NoAnswer.SILENT:
@@ -241,7 +241,8 @@ class Poller:
         return asking.request(self._agent, member, self._topic, question, timeout=PAUSE)
 
 
-def _in_waves(members: Iterable[str]) -> Iterator[list[str]]:
+def in_waves(members: Iterable[str]) -> Iterator[list[str]]:
+    """Return members in the groups that are asked at the same time."""
     names = sorted(members)
     return (names[start : start + WAVE_MAX] for start in range(0, len(names), WAVE_MAX))
 

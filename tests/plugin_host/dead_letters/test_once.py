@@ -114,15 +114,15 @@ def test_a_skip_that_would_end_an_older_coalescing_event_needs_force(operate):
     assert op.states(on="n2") == {"v1": "skipped", "v2": "skipped"}
 
 
-def test_a_change_of_members_is_skipped_on_one_member(operate):
+def test_a_change_of_members_is_skipped_where_it_has_failed(operate):
     op = operate(once=True)
     op.broken = {"leave"}
     op.cluster.leave("n3")
     op.wait(10)
     assert op.skip("all")["Notes"] == [
-        "only current user events are skipped on the other members too"
+        "the skip ends the failures on other members, but not their waiting calls"
     ]
-    assert [op.states(on=it)["member-leave"] for it in ("n1", "n2")] == ["skipped", "failed"]
+    assert [op.states(on=it)["member-leave"] for it in ("n1", "n2")] == ["skipped", "skipped"]
 
 
 @pytest.mark.parametrize("on", ["n1", "n3"])

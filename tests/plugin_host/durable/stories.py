@@ -6,7 +6,7 @@
 import sys
 from typing import ClassVar
 
-from tests.plugin_host.stories import hold_ups, in_order, kept, silence
+from tests.plugin_host.stories import failures, hold_ups, in_order, kept, silence
 from tests.plugin_host.stories.story import Story, main
 
 
@@ -33,6 +33,8 @@ class DurableStory(Story):
         kept.lost_events,
         in_order.replaced_events_at_the_end,
         silence.false_alarms,
+        failures.needless_alerts,
+        failures.hidden_failures,
         hold_ups.endless_waits,
     )
 

@@ -1,4 +1,4 @@
-"""Seeded stories of user events with `once`, durable or not, judged by all four invariants.
+"""Seeded stories of user events with `once`, durable or not, judged by all invariants.
 
 .venv/bin/python -m tests.plugin_host.once.order_stories FIRST LAST
 """
@@ -6,7 +6,7 @@
 import sys
 from typing import ClassVar
 
-from tests.plugin_host.stories import hold_ups, in_order, kept, silence
+from tests.plugin_host.stories import failures, hold_ups, in_order, kept, silence
 from tests.plugin_host.stories.story import Story, main
 
 
@@ -40,6 +40,8 @@ class OrderStory(Story):
         silence.uncounted_losses,
         silence.silent_stops,
         silence.false_alarms,
+        failures.needless_alerts,
+        failures.hidden_failures,
         hold_ups.idle_members,
         hold_ups.hanging_members,
         hold_ups.endless_waits,

@@ -1,4 +1,4 @@
-"""With `once`, user events keep all four invariants of delivery while faults overlap."""
+"""With `once`, user events keep all invariants of delivery while faults overlap."""
 
 import pytest
 

@@ -9,6 +9,7 @@
 | `hooks.py` | the plugin, and the ways in which it misbehaves |
 | `record.py` | what has happened, which is all that the judges see |
 | `kept.py`, `in_order.py`, `silence.py`, `hold_ups.py` | the judges of one invariant each |
+| `failures.py` | the judges of the warnings about failed events |
 | `answers.py` | the judges of `serfctl event -wait` |
 | `chosen.py` | members with roles, events for some of them, and the judge of who may call |
 | `programs.py`, `script_fleet.py` | daemons with the plugin `script`, whose programs take time |

@@ -1,5 +1,6 @@
 """`Record`: what has happened in a story. Times are in virtual seconds."""
 
+import re
 from collections import Counter
 from dataclasses import dataclass, field
 from enum import Enum
@@ -62,6 +63,12 @@ class Event:
     def may_replace(self, older):
         is_namesake = (self.name, self.choice) == (older.name, older.choice)
         return older.coalesces and is_namesake and self.ltime > older.ltime
+
+
+def failed_names(problems):
+    """Return the names of the events that these problems call failed."""
+    lists = (re.search(r"failed events?, (.*?) old: ", it.cause) for it in problems)
+    return {name for found in lists if found for name in re.findall(r"'(\w+)'", found[1])}
 
 
 class Status(NamedTuple):
@@ -219,6 +226,8 @@ class Record:
         self.waits_of_clients = []
         self.superseded = {}
         """By event and member, when `once` has listed the event there without a call."""
+        self.uncalled = {}
+        """By event and member, all times at which `once` has done so, rightly or not."""
         self.roles = {}
         """By member, when it has got which role."""
         self.full_disks = []
@@ -280,6 +289,7 @@ class Record:
         It is also right if a later event has begun while the member was away, and the event
         has failed, or was stored without `durable`.
         """
+        self.uncalled.setdefault((event, life.member), []).append(self.now())
         has_failed = any(call.end is not End.WORKED for call in event.calls)
         is_chosen = event.choice != EVERYBODY
         has_waited = is_chosen and life.earlier is not None and event.sent_at < life.began

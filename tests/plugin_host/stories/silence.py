@@ -6,7 +6,8 @@ from serfd.plugin_host.delivery.row import HOLD_UP_MAX
 from serfd.plugin_host.hook_calls import FAILURES_MAX
 from serfd.plugin_host.once.hook_health import YIELDS_MAX
 from serfd.plugin_host.once.ledger import PAUSE
-from tests.plugin_host.stories.record import End
+from tests.plugin_host.stories.hooks import PLUGIN
+from tests.plugin_host.stories.record import End, failed_names
 
 INVARIANT = "Never stuck in silence"
 LAG = 15
@@ -29,7 +30,8 @@ def silent_waits(record):
                 continue
             if any(since <= at <= now for at in moves) or _is_in_call(life, now):
                 continue
-            if not (status.problems or status.waits):
+            standstills = [it for it in status.problems if not failed_names([it])]
+            if not (standstills or status.waits):
                 yield f"{life} lists nothing at {now:.0f}, although its events wait"
             elif life.runs(since, now) and not record.was_cut(since, now):
                 yield from _unnamed_callers(record, life, status, since)
@@ -48,7 +50,7 @@ def unlisted_failures(record):
             if blamed - lost < FAILURES_MAX or record.was_cut(since, status.at):
                 continue
             is_outdone = all(_worked_at(it) + LAG < status.at for it in failed)
-            if is_outdone and not any(it.kind == "plugin" for it in status.problems):
+            if is_outdone and not any(it.subject == PLUGIN for it in status.problems):
                 yield f"{life} is not listed at {status.at:.0f}, after {len(failed)} failed events"
 
 
@@ -83,13 +85,17 @@ def silent_stops(record):
 
 
 def false_alarms(record):
-    """A member whose own hooks work, however slowly, raises no alert, and no wait stays listed."""
+    """A member whose own hooks work, however slowly, raises no alert, and no wait stays listed.
+
+    `failures.py` judges the alerts about failed events, which outlast a daemon.
+    """
     for life in record.lives:
         troubles = [it.began for it in life.calls if it.has_failed or it.end is End.POSTPONED]
         troubled_at = min([inf, *troubles, *(at for at, works in life.starts if not works)])
         for status in life.statuses:
-            if status.alerts and status.at < troubled_at:
-                yield f"{life} raises an alert at {status.at:.0f}: {status.alerts[0].cause}"
+            alerts = [it for it in status.alerts if not failed_names([it])]
+            if alerts and status.at < troubled_at:
+                yield f"{life} raises an alert at {status.at:.0f}: {alerts[0].cause}"
         if life.ended == inf and life.statuses[-1].waits:
             yield f"{life} still lists a wait at the end"
 
