@@ -290,7 +290,7 @@ class Ledger:
     def skip_notice(self, notice: MemberEvent, now: float, date: float) -> None:
         """Give a notice receipts without a call. They are numbered as calls, to stay in order."""
         poll = self.begin(Purpose.DONE, notice, now)
-        skipped = poll.open_items
+        skipped = [item for item in poll.open_items if not _is_withdrawn(item)]
         self.called(poll, skipped, date)
         for item in skipped:
             item.is_skip = True

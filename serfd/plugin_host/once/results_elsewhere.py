@@ -19,7 +19,7 @@ from serfd.agent import asking
 from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer, Topic
 from serfd.agent.event_outcomes import OutcomeState
-from serfd.events import MemberEvent, UserEvent, is_notice
+from serfd.events import NOTICES, MemberEvent, UserEvent, is_notice
 from serfd.plugin_host.delivery.row import (
     SUPERSEDED,
     Row,
@@ -42,6 +42,8 @@ from serfd.plugin_host.once.messages import (
 from serfd.plugin_host.once.poller import in_waves
 from serfd.protocol.wire.gomsgpack import as_bytes
 from serfd.system.waiters import gathered
+
+_NOTICE_KINDS = {MemberEvent(kind, ()).name for kind in NOTICES}
 
 
 class _Result(NamedTuple):
@@ -75,11 +77,15 @@ class ResultsElsewhere:
         self.unfollow = asking.answer(self._agent, self._topic, self._answer)
 
     def unreplaced(self) -> list[Row]:
-        """Return the failed rows that a result on another member could end."""
+        """Return the failed rows that a result on another member could end.
+
+        A notice that is still true is left to `Notices`.
+        """
         return [
             row
             for row in self._table.failed.values()
-            if isinstance(row.event, MemberEvent | UserEvent) and not is_notice(row.event)
+            if isinstance(row.event, MemberEvent | UserEvent)
+            if row.outdated or not is_notice(row.event)
             if row.outdated != SUPERSEDED and not row.key
         ]
 
@@ -140,6 +146,8 @@ class ResultsElsewhere:
         elif isinstance(event, UserEvent):
             if any(entry.ltime > event.ltime for entry in wider):
                 self._table.outdate([event], SUPERSEDED)
+        elif wider and is_notice(event):
+            self._table.unlist(event)
         elif wider and isinstance(event, MemberEvent) and why_changed(event, self._agent.member):
             self._table.outdate([event], SUPERSEDED)
 
@@ -194,6 +202,8 @@ def _own_keys(row: Row) -> list[bytes]:
 def _wider_keys(row: Row) -> list[bytes]:
     """Return the keys of the events that could make up for this one, beginning with its like."""
     past = past_of(row)
+    if past.kind in _NOTICE_KINDS:
+        return [hashed("kind", "notice")]
     if past.kind != "user":
         return [hashed("kind", past.kind)]
     return [hashed("name", past.name, choice) for choice in dict.fromkeys((past.envelope, ""))]

@@ -6,7 +6,7 @@ from serfd.features.status.feature import StatusFeature
 from serfd.plugin_host.delivery.admission import Admission
 from serfd.plugin_host.once.replacements import Replacements
 from tests.plugin_host.dead_letters.operating import MEMBERS, fail_everywhere
-from tests.plugin_host.once.warnings import warned
+from tests.plugin_host.once.warnings import warning_members
 
 PAIR = ("n1", "n2")
 
@@ -33,7 +33,7 @@ def fail_a_leave(op):
     op.cluster.leave("n3")
     op.wait(15)
     op.broken.clear()
-    assert warned(op, PAIR) == ["n1", "n2"]
+    assert warning_members(op, PAIR) == ["n1", "n2"]
 
 
 def miss_on_n2(monkeypatch, payload):
@@ -49,9 +49,9 @@ def miss_on_n2(monkeypatch, payload):
 
 def test_a_retry_on_all_members_runs_an_event_once(op):
     fail_everywhere(op, "v1")
-    assert warned(op) == list(MEMBERS)
+    assert warning_members(op) == list(MEMBERS)
     order_all(op, "retry", "all")
-    assert (op.begun, op.done, warned(op)) == (["v1"] * 4, ["v1"], [])
+    assert (op.begun, op.done, warning_members(op)) == (["v1"] * 4, ["v1"], [])
 
 
 @pytest.mark.parametrize("restarted", [(), PAIR])
@@ -60,9 +60,9 @@ def test_a_retry_on_all_members_runs_a_change_once(op, restarted):
     for member in restarted:
         op.cluster.restart(member)
     op.wait(10)
-    assert warned(op, PAIR) == ["n1", "n2"]
+    assert warning_members(op, PAIR) == ["n1", "n2"]
     order_all(op, "retry", "member-leave", force=bool(restarted))
-    assert (op.done, warned(op, PAIR)) == (["leave"], [])
+    assert (op.done, warning_members(op, PAIR)) == (["leave"], [])
 
 
 @pytest.mark.parametrize(("action", "state"), [("retry", "handled"), ("skip", "skipped")])
@@ -76,7 +76,7 @@ def test_a_failed_change_ends_with_one_members_retry_or_skip(op, action, state, 
         op.cluster.restart("n2")
         op.wait(5)
     row = op.rows(on="n2")["member-leave"]
-    assert (row["state"], row["by"], warned(op, PAIR)) == (state, "n1", [])
+    assert (row["state"], row["by"], warning_members(op, PAIR)) == (state, "n1", [])
 
 
 def test_a_later_success_for_a_member_that_has_changed_replaces_a_failed_change(op):
@@ -88,7 +88,7 @@ def test_a_later_success_for_a_member_that_has_changed_replaces_a_failed_change(
     op.wait(10)
     op.cluster.restart("n2")
     op.wait(5)
-    assert (op.done, warned(op)) == (["leave"], [])
+    assert (op.done, warning_members(op)) == (["leave"], [])
 
 
 def test_an_earlier_success_replaces_no_failed_change(op):
@@ -100,7 +100,7 @@ def test_an_earlier_success_replaces_no_failed_change(op):
     for member in PAIR:
         op.cluster.restart(member)
     op.wait(600)
-    assert (op.done, warned(op)) == (["leave"], ["n1", "n2"])
+    assert (op.done, warning_members(op)) == (["leave"], ["n1", "n2"])
 
 
 @pytest.mark.usefixtures("without_receipts")
@@ -114,7 +114,7 @@ def test_a_returning_member_learns_of_a_result_whose_receipts_are_lost(op, actio
     for member in "n1", "n3", "n2":
         op.cluster.restart(member)
     op.wait(5)
-    assert (op.states(on="n2"), warned(op)) == ({"v1": state}, [])
+    assert (op.states(on="n2"), warning_members(op)) == ({"v1": state}, [])
 
 
 def test_a_newer_success_replaces_a_failure_that_no_other_member_has_seen(op, monkeypatch):
@@ -122,13 +122,13 @@ def test_a_newer_success_replaces_a_failure_that_no_other_member_has_seen(op, mo
     for member in "n1", "n3":
         op.cluster.unload("job", on=member)
     fail_everywhere(op, "v1")
-    assert warned(op) == ["n2"]
+    assert warning_members(op) == ["n2"]
     op.cluster.fail("n2")
     op.cluster.load(op.plugin, on=["n1", "n3"], once=True)
     op.send("v2", wait=5)
     op.cluster.restart("n2")
     op.wait(5)
-    assert (op.done, warned(op)) == (["v2"], [])
+    assert (op.done, warning_members(op)) == (["v2"], [])
 
 
 def test_neither_an_older_success_nor_another_name_replaces_a_failure(op):
@@ -138,7 +138,7 @@ def test_neither_an_older_success_nor_another_name_replaces_a_failure(op):
     for member in MEMBERS:
         op.cluster.restart(member)
     op.wait(600)
-    assert warned(op) == list(MEMBERS)
+    assert warning_members(op) == list(MEMBERS)
 
 
 @pytest.mark.parametrize("is_mended", [True, False])
@@ -150,9 +150,9 @@ def test_a_restart_raises_no_warning_while_another_member_is_still_to_try(op, is
     op.wait(3)
     op.cluster.restart("n1")
     op.wait(2)
-    assert warned(op) == []
+    assert warning_members(op) == []
     if is_mended:
         op.broken.clear()
     op.stuck.clear()
     op.wait(610)
-    assert warned(op) == ([] if is_mended else list(MEMBERS))
+    assert warning_members(op) == ([] if is_mended else list(MEMBERS))

@@ -7,6 +7,7 @@ from twisted.internet.task import deferLater
 
 from serfd.features.services.feature import ServicesFeature
 from serfd.features.status import rpc_commands
+from serfd.features.status.feature import StatusFeature
 from serfd.hooks import hookimpl
 from serfd.testing.virtual_machine import VirtualMachine
 from tests.plugin_host.dead_letters.operating import session_on
@@ -105,6 +106,20 @@ class Site:
         (wanted,) = (row["id"] for row in rows if host in row["members"])
         call = rpc_commands.change_delivery(action, self._session(on), "pager", wanted, False, "")
         return self.cluster._wait.coroutine(call)
+
+    def change_on_all(self, action, wanted):
+        """Do as `serfctl deliveries -all -retry` or `-skip` does."""
+        orders = StatusFeature.of(self.cluster._agent_of("n1"))._delivery_orders
+        return self.cluster._wait.coroutine(orders.give(action, "pager", wanted, "", force=False))
+
+    def warnings(self):
+        """Return the subjects of the warnings about the table, by member."""
+        found = {name: self.cluster.problems(on=name) for name in self.cluster.names}
+        subjects = {
+            name: [problem.subject for problem in problems if problem.kind == "plugin"]
+            for name, problems in found.items()
+        }
+        return {name: subjects[name] for name in subjects if subjects[name]}
 
     def complaints(self):
         """Return what `serfctl status` says about the table, on all members."""

@@ -64,22 +64,41 @@ def test_the_list_of_plugins_shows_the_option(cluster):
     assert "running, once" in plugins_text([{**row, "Once": True}])
 
 
+def notes_on(cluster, name):
+    return [note.text for note in cluster._hosts[name].daemon.host.reminders()]
+
+
+def test_slow_work_after_another_members_failure_is_no_warning(cluster, desk):
+    cluster.reload(on=["n1", "n2", "n3"], once=True, hook_timeout="1h")
+    desk.errors["n1"] = OSError("not here")
+    with cluster.errors_allowed():
+        cluster.simulation.user_event("n1", "report", b"")
+        cluster.simulation.pass_time(0.5)
+        desk.seconds = 100
+        cluster.simulation.user_event("n1", "report", b"next")
+        cluster.simulation.pass_time(90)
+        assert desk.begun == ["n1", "n2"]
+        assert [cluster.problems(on=name) for name in ("n1", "n2", "n3")] == [[], [], []]
+        desk.seconds = 0
+        cluster.simulation.pass_time(20)
+
+
 def test_a_long_call_elsewhere_is_named_but_not_announced(cluster, desk):
     cluster.reload(on=["n1", "n2", "n3"], once=True, hook_timeout="5m")
     desk.seconds = 200
     cluster.simulation.user_event("n1", "deploy", b"")
     cluster.run(55)
-    assert cluster.problems(on="n2") == []
+    assert notes_on(cluster, "n2") == []
     cluster.run(10)
     for name in "n2", "n3":
-        (problem,) = cluster.problems(on=name)
-        assert (problem.kind, "the member 'n1'" in problem.cause) == ("once-wait", True)
+        (note,) = notes_on(cluster, name)
+        assert ("the member 'n1'" in note, cluster.problems(on=name)) == (True, [])
     beacon = StatusFeature.of(cluster._hosts["n2"].daemon.agent).problem_feed._beacon
     for _ in range(20):
         assert not beacon.read_now()
         cluster.run(5)
     cluster.run(60)
-    assert (desk.begun, desk.tickets, cluster.problems(on="n2")) == (["n1"], ["deploy"], [])
+    assert (desk.begun, desk.tickets, notes_on(cluster, "n2")) == (["n1"], ["deploy"], [])
 
 
 def test_an_event_that_another_member_handles_is_not_lost(cluster, desk):

@@ -1,12 +1,8 @@
 """Reads `serfctl status` on the members of an `Operator`."""
 
-from tests.plugin_host.dead_letters.operating import MEMBERS
+from tests.plugin_host.dead_letters.operating import MEMBERS, warned
 
 
-def warned(op, members=MEMBERS):
-    """Return the members that warn of a failed event."""
-    return [
-        member
-        for member in members
-        if any("failed event" in problem.cause for problem in op.cluster.problems(on=member))
-    ]
+def warning_members(op, members=MEMBERS):
+    """Return the members that have a warning about a plugin."""
+    return [member for member in members if warned(op, on=member)]

@@ -63,8 +63,11 @@ def _may_be_replaced(record, failure):
     event = failure.event
     if record.handled_at(event, None if record.setup.once else failure.life.member) < inf:
         return True
+    # Events with one Lamport time have no order, so the first failure decides for all members.
+    failures = (it for it in event.calls if it.has_failed)
+    failed_at = next(failures).ended if record.setup.once else failure.ended
     return any(
-        call.event.ltime > event.ltime or call.ended > failure.ended
+        call.event.ltime > event.ltime or call.ended > failed_at
         for call in _successes(record, failure.life, event.name)
     )
 
