@@ -112,7 +112,7 @@ def program_ends(fleet, program, status):
     program.ended, program.has_worked = fleet.sim.now, status == 0
     fleet.record.note(program.life, "ENDS", program.script, program.event, "with", status)
     if program.exit_file and status >= 0:  # a script that is cut off leaves no status
-        token, file = program.exit_file
+        token, file, _ = program.exit_file
         Path(file).write_text(f"{token} {status}\n")
     if program.life.ended == inf:
         output = b"output-%d" % program.event.number

@@ -27,6 +27,7 @@ class Look(NamedTuple):
     life: Life
     rows: list[dict]
     notes: str
+    warnings: str
     has_section: bool
 
 
@@ -71,8 +72,9 @@ class ScriptFleet(Fleet):
         rows = rpc_commands.deliveries(session, "")["Deliveries"]
         reminders = problems_reply(session).get("Reminders", ())
         notes = "\n".join(reminder["text"] for reminder in reminders)
+        warnings = "\n".join(problem.cause for problem in agent.problems())
         has_section = member not in self.removed and bool(agent.plugins())
-        return Look(self.sim.now, self._lives[member], rows, notes, has_section)
+        return Look(self.sim.now, self._lives[member], rows, notes, warnings, has_section)
 
     def _birth(self, pid):
         return "boot/1" if self.programs[pid - FIRST_PID].ended == inf else ""

@@ -4,7 +4,7 @@ import re
 
 from tests.plugin_host.stories.script_fleet import LOOK_INTERVAL, WAIT_TIMEOUT
 
-INVARIANT = "deliveries, event -wait and the notes of status agree with what the scripts have done"
+INVARIANT = "deliveries, event -wait and status agree with what the scripts have done"
 LAG = 0.1
 """Seconds in which a daemon learns of a program's end."""
 MINUTE = 61
@@ -71,7 +71,7 @@ def missing_notes(fleet):
 
 
 def needless_notes(fleet):
-    """If nothing runs or has failed, there is no note."""
+    """If nothing runs or has failed, there is no note or warning."""
     for look in fleet.looks:
         programs = [run for run in _programs_on(fleet, look.life.member) if run.began < look.at + 1]
         if "kept an event waiting" in look.notes and all(
@@ -80,8 +80,8 @@ def needless_notes(fleet):
             yield f"at {look.at:.2f}, {look.life} has a note although nothing runs"
         if fleet.setup.once:  # a member that returns lists what has failed on the others
             programs = [run for run in fleet.programs if run.began < look.at + 1]
-        if "failed event" in look.notes and not any(_has_failed(fleet, run) for run in programs):
-            yield f"at {look.at:.2f}, {look.life} has a note although nothing has failed"
+        if _tells_of_failure(look) and not any(_has_failed(fleet, run) for run in programs):
+            yield f"at {look.at:.2f}, {look.life} tells of a failure although there is none"
 
 
 def hidden_failures(fleet):
@@ -99,12 +99,12 @@ def hidden_failures(fleet):
             if any(other.began > run.began for other in good):
                 continue
             # A replay can bring an event after a newer one has succeeded. Nobody should retry it.
-            needs_note = fleet.waits and all(other.event.ltime <= run.event.ltime for other in good)
+            is_owed = all(other.event.ltime <= run.event.ltime for other in good)
             own = {state for payload, state in states if payload == str(run.event.number)}
             if not own & {"failed", "running", "waiting"}:
                 yield f"at {look.at:.2f}, the failure of {run} is not listed"
-            elif own == {"failed"} and needs_note and "failed event" not in look.notes:
-                yield f"at {look.at:.2f}, the failure of {run} has no note"
+            elif own == {"failed"} and is_owed and "failed event" not in look.warnings:
+                yield f"at {look.at:.2f}, the failure of {run} has no warning"
 
 
 JUDGES = (
@@ -115,6 +115,10 @@ JUDGES = (
     needless_notes,
     hidden_failures,
 )
+
+
+def _tells_of_failure(look):
+    return "failed event" in look.notes + look.warnings
 
 
 def _programs_on(fleet, member):
