@@ -27,8 +27,7 @@ def hidden_failures(record):
         warned = failed_names(life.statuses[-1].problems)
         for call in record.calls:
             is_own = call.life.member == life.member and not call.life.is_killed
-            # A stop drops the repeats of an event that is not stored.
-            is_kept = call.life is life or record.setup.durable or not record.setup.event_retries
+            is_kept = call.life is life or record.setup.durable  # `durable = false` stores nothing
             is_hidden = call.has_failed and is_own and is_kept and call.event.name not in warned
             if is_hidden and not _may_be_replaced(record, call):
                 yield f"{life} does not warn of {call}"
