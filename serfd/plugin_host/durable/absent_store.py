@@ -19,18 +19,30 @@ from serfd.plugin_host.delivery.store import Store
 from serfd.plugin_host.delivery.table import Table
 from serfd.plugin_host.durable.failure_rows import FailureRows
 from serfd.plugin_host.durable.journal import SqliteJournal
+from serfd.plugin_host.durable.journal_file import Result
+from serfd.plugin_host.durable.result_rows import ResultRows
 
 
 class AbsentStore(Store):
     """See `Store` for the methods."""
 
     def __init__(
-        self, journal: SqliteJournal, table: Table, exits: Mapping[str, int], *, takes_new: bool
+        self,
+        journal: SqliteJournal,
+        table: Table,
+        results: ResultRows,
+        exits: Mapping[str, int],
+        *,
+        takes_new: bool,
     ) -> None:
         """Fill the table. `exits` are its scripts' statuses; `FailureRows` has `takes_new`."""
         self._journal = journal
         events = journal.load()
         fates = journal.load_fates()
+        stored_results = journal.take_results()
+        results.load(stored_results)
+        self._results = results
+        self.keeps_results = bool(stored_results or events)
         self._keys = {identity_of(event): key for key, event in events.items()}
         self._failures = FailureRows(journal, table)
         self._failures.takes_new = takes_new
@@ -50,10 +62,15 @@ class AbsentStore(Store):
 
     @override
     def end(self, key: int, result: Row | None) -> None:
+        changes: dict[object, Result | None] = {}
         if result is not None and result.state is OutcomeState.SKIPPED:
             key = self._keys.pop(identity_of(result.event), key)
+            if self.keeps_results:
+                slot, stored = self._results.entry_for(result)
+                changes[slot] = stored
         if key:
-            self._journal.change({key: None})
+            changes[key] = None
+        self._journal.change(changes)
 
     @override
     def list_failed(self, changed: Sequence[Row] = (), gone: Sequence[Row] = ()) -> None:

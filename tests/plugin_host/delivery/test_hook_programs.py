@@ -8,6 +8,7 @@ import pytest
 from twisted.internet.defer import Deferred, gatherResults
 
 from serfd.hooks import hookimpl, on_event
+from serfd.protocol.serf.query_values import QueryParams
 from serfd.system.subprocesses.process import ProcessResult
 from serfd.system.timer import Timer
 from serfd.testing import HookFailed, virtual_machine
@@ -203,7 +204,7 @@ def test_a_timer_keeps_its_limit(start):
 
 def test_a_query_keeps_its_limit(start):
     op = start(directly)
-    op.cluster._agent_of("n1").query("load", timeout=2)
+    op.cluster.simulation.query("n1", "load", params=QueryParams(timeout=2))
     op.wait(10)
     assert op.ended == [("300", 2)]
 
