@@ -57,6 +57,8 @@ from .consul import registration as consul_registration
 from .consul.reads import FAMILIES, Consul, ConsulSettings
 from .directory import Directory
 from .encoding import choice_json, member_json, payload_json
+from .event_ids import EventIds
+from .event_list import EventList
 from .events import DIFFERENCES_MAX, SERVICE_CHANGED, USER_ELSEWHERE, EventLog, Streams
 from .job_requests import public_payload
 from .listings import Listings
@@ -175,6 +177,7 @@ class Plugin:
         self._directory = Directory(agent, listings, epoch)
         self._log = EventLog(epoch, partial(agent.follow_services, self._services_changed))
         self._streams = Streams(agent)
+        self._event_ids: EventIds | None = None
         follow_events_for_others(agent, partial(self._heard_event, USER_ELSEWHERE))
 
     @staticmethod
@@ -190,6 +193,8 @@ class Plugin:
         agent = self._agent
         settings = self._settings
         access = Access(agent.plugin, agent.name, self._rules)
+        self._event_ids = EventIds(agent)
+        event_list = EventList(self._event_ids)
         reads = Reads(agent, self._directory, self._log, self._streams)
         reads.routes = [
             *all_routes(reads, Writes(agent, access, self._streams)),
@@ -198,7 +203,8 @@ class Plugin:
             *maintenance.ROUTES,
             *resources.ROUTES,
             *Cluster(self._streams).routes(),
-            *Outcomes(self._log, self._streams).routes(),
+            event_list.route(),
+            *Outcomes(self._log, event_list, self._streams).routes(),
         ]
         if settings.consul is not None:
             reads.routes += Consul(agent, self._directory, settings.consul.datacenter).routes()
@@ -219,6 +225,12 @@ class Plugin:
                     "127.0.0.1 behind a proxy that encrypts",
                     port.address,
                 )
+
+    @hookimpl
+    async def stop(self) -> None:
+        """Keep the ids of events for the next run of the plugin."""
+        if self._event_ids is not None:
+            await self._event_ids.stop()
 
     # Events.
 
@@ -259,7 +271,7 @@ class Plugin:
         self._heard("query", query.name, query.payload, {"source": query.source})
 
     def _heard_event(self, kind: str, event: UserEvent) -> None:
-        more = {"ltime": event.ltime, **choice_json(event)}
+        more = {"ltime": event.ltime, **choice_json(event.envelope)}
         self._heard(kind, event.name, event.payload, more, event)
 
     def _heard(

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from serfd.hooks import HttpAnswer, Instance, Member, UserEvent, later_values, readable
+from serfd.hooks import HttpAnswer, Instance, Member, later_values, readable
 from serfd.hooks._bundled import choice_in, timestamp
 
 from .access import Caller
@@ -79,12 +79,12 @@ def payload_json(payload: bytes) -> dict[str, str]:
         return {"payload_base64": b64encode(payload).decode()}
 
 
-def choice_json(event: UserEvent) -> dict[str, object]:
+def choice_json(envelope: str) -> dict[str, Any]:
     """Return the `nodes` and `tags` that an event has chosen; nothing if it is for all members."""
-    if not event.envelope:
+    if not envelope:
         return {}
     try:
-        choice = choice_in(event.envelope)
+        choice = choice_in(envelope)
     except ValueError:  # it chooses nobody
         return {"nodes": [], "tags": {}}
     return {"nodes": choice.nodes, "tags": choice.tags}

@@ -1,8 +1,12 @@
-"""Hides the arguments in the events and queries by which the plugin `runner` starts a job."""
+"""The events and queries of the plugin `runner`: hides a job's arguments, and tells its reports."""
 
 import json
+from typing import Any
 
 from serfd.hooks._bundled import HIDDEN
+
+REPORTS = ("run-progress", "run-done")
+"""The names of the events by which members tell each other how a job is going."""
 
 _NAME = "run"
 _SIGNATURE_SIZE = 65
@@ -16,11 +20,7 @@ def public_payload(name: str, payload: bytes) -> bytes:
     """
     if name != _NAME:
         return payload
-    body = payload if payload.lstrip().startswith(b"{") else payload[_SIGNATURE_SIZE:]
-    try:
-        request = json.loads(body)
-    except ValueError, RecursionError:
-        return payload
+    request = _message_in(payload)
     match request:
         case {"job": str(), "args": dict(arguments)} if arguments:
             request["args"] = dict.fromkeys(arguments, HIDDEN)
@@ -32,3 +32,20 @@ def public_payload(name: str, payload: bytes) -> bytes:
         case _:
             return payload
     return json.dumps(request).encode()
+
+
+def is_report(name: str, payload: bytes | None) -> bool:
+    """Return whether an event is one of the `REPORTS`, and not a user's event of such a name."""
+    if name not in REPORTS or payload is None:
+        return False
+    message = _message_in(payload)
+    return isinstance(message, dict) and "id" in message
+
+
+def _message_in(payload: bytes) -> Any:
+    """Return the JSON in a payload, which may begin with a signature; None if there is none."""
+    body = payload if payload.lstrip().startswith(b"{") else payload[_SIGNATURE_SIZE:]
+    try:
+        return json.loads(body)
+    except ValueError, RecursionError:
+        return None

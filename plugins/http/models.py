@@ -88,6 +88,39 @@ class History(Struct):
     entries: Sequence[EntryJson]
 
 
+class UserEventJson(Struct, omit_defaults=True):
+    """A user event, and how it has ended on this node."""
+
+    id: str
+    """For `/v1/events/{event}/outcome` on this node."""
+    time: str
+    """When it has arrived at this node."""
+    name: str
+    ltime: int
+    states: Mapping[str, str]
+    """Its state in each plugin of this node that has a handler for it."""
+    is_undated: bool = False
+    """This node does not know when it has arrived, so `time` only gives it a place in the list."""
+    is_late: bool = False
+    """This node has missed it at first, so it may have been sent long before `time`."""
+    is_for_others: bool = False
+    """It has chosen other members only."""
+    nodes: Sequence[str] | UnsetType = UNSET
+    tags: Mapping[str, str] | UnsetType = UNSET
+    payload: str | UnsetType = UNSET
+    """Left out if it is withheld, or only a result is left of the event."""
+    payload_base64: str | UnsetType = UNSET
+    """Instead of `payload`, if it is not UTF-8."""
+    withheld: bool = False
+    """The client may not see payloads."""
+
+
+class UserEvents(Struct):
+    """The latest user events, newest first."""
+
+    events: Sequence[UserEventJson]
+
+
 class Plugins(Struct):
     """All plugins."""
 

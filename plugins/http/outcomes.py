@@ -7,7 +7,9 @@ from typing import Any
 from serfd.hooks import HttpAnswer, HttpStream, UserEvent
 from serfd.hooks._bundled import (
     EventWait,
+    KnownEvent,
     Tasks,
+    event_digest,
     event_wait,
     events_stored,
     summary_of,
@@ -17,6 +19,7 @@ from serfd.hooks._bundled import (
 
 from .access import Caller, Right
 from .encoding import json_of
+from .event_list import EventList
 from .events import NDJSON, SSE, EventLog, Format, Streams, format_for
 from .router import Call, Refused, Route
 from .withheld import outcome_rows_for
@@ -31,6 +34,7 @@ class Outcomes:
     """Answers the paths that follow a user event until its handlers have ended."""
 
     log: EventLog
+    event_list: EventList
     streams: Streams
 
     def routes(self) -> list[Route]:
@@ -43,7 +47,8 @@ class Outcomes:
             ),
             Route(
                 "GET", "/v1/events/{event}/outcome", Right.READ, self._look_up,
-                "Return a stream of the outcome of the user event with this id in `/v1/events`",
+                "Return a stream of the outcome of the user event with this id in `/v1/events/list`"
+                " or `/v1/events`",
                 media=(SSE, NDJSON),
             ),
         ]  # fmt: skip
@@ -59,19 +64,23 @@ class Outcomes:
 
     async def _look_up(self, call: Call) -> HttpAnswer:
         self.streams.check_room()
-        event = self.log.user_event(*call.values)
+        (identity,) = call.values
+        listed = self.event_list.find(call.agent, identity)
+        event = listed.known if listed else self.log.user_event(identity)
         if event is None:
             hint = "serfctl outcome may still find it"
             raise Refused(404, "this node no longer lists that event", hint=hint)
-        wait = event_wait(call.agent, event.wire_name, is_admin=_is_admin(call.caller))
+        wait = event_wait(call.agent, event.envelope or event.name, is_admin=_is_admin(call.caller))
         await wait.recall(event)
         return self.streams.answer(*self._stream(call, wait, event))
 
     def _stream(
-        self, call: Call, wait: EventWait, event: UserEvent
+        self, call: Call, wait: EventWait, event: UserEvent | KnownEvent
     ) -> tuple[Format, Callable[[HttpStream], Callable[[], object]]]:
         """Return the format, and what writes a `progress` after each round, and then `done`."""
         form = format_for(call.request)
+        digest = event.digest if isinstance(event, KnownEvent) else event_digest(event)
+        identity = self.event_list.ids.id_of(digest)
 
         async def follow(stream: HttpStream) -> None:
             def report(record: Mapping[str, Any]) -> None:
@@ -79,7 +88,7 @@ class Outcomes:
                 kind = "done" if is_done else "progress"
                 outcome = record if is_done else wait.result_so_far()
                 table = _table_for(call.caller, outcome, is_chosen=bool(event.envelope))
-                stream.write(form.record(kind, json_of({kind: table})))
+                stream.write(form.record(kind, json_of({kind: {"id": identity, **table}})))
 
             await call.agent.sleep(0)  # a stream can only be closed after `begin` has returned
             try:

@@ -4,6 +4,7 @@ docs/spec/outcomes.md has the rules.
 """
 
 from enum import StrEnum
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 
@@ -63,3 +64,15 @@ class PluginOutcome(Struct, frozen=True, omit_defaults=True):
     """Seconds since the event has reached this state; 0 while it is in the plugin's mailbox."""
     may_recur: bool = False
     """Whether this is a stored result, and the member would still take an equal event as new."""
+
+
+class EventTrace(NamedTuple):
+    """What one row in a plugin's table says about a user event. A date is 0 if it is unknown."""
+
+    event: Any
+    """A `UserEvent`, or the plugin host's `PastEvent` if only a result is left."""
+    plugin: str
+    state: OutcomeState
+    arrived_at: float = 0.0
+    seen_at: float = 0.0
+    """A date on which the plugin had the event."""

@@ -1,12 +1,12 @@
 // The form that sends a user event to all members or to chosen ones, and shows its outcome.
 
 import { h } from "./dom.js";
-import { field, form, requiredField } from "./forms.js";
-import { followOutcome, remark, showIn } from "./outcome.js";
+import { field, form, requiredField, Uncertain } from "./forms.js";
+import { followSent, remark, showIn } from "./outcome.js";
 import { forWhom } from "./sentences.js";
 
 /** Return the form. It can send the next event while the handlers of the last one still run. */
-export function eventForm() {
+export function eventForm(store) {
   const table = h("div", {});
   let following; // aborts the stream of the last event's outcome
 
@@ -18,8 +18,8 @@ export function eventForm() {
       resolve(`Sent ${body.name}${forWhom(body)}.`);
     };
     following = new AbortController();
-    followOutcome("POST", "v1/events/wait", { body, signal: following.signal, begun, show: (fresh) => showIn(table, fresh) })
-      .then(() => reject(new Error(UNCERTAIN)), (error) => reject(isRefusal(error) ? error : new Error(`${error.message}. ${UNCERTAIN}`)));
+    followSent(store, { body, signal: following.signal, begun, show: (fresh) => showIn(table, fresh), isWanted: () => table.checkVisibility() })
+      .then(() => reject(new Uncertain(UNCERTAIN)), (error) => reject(isRefusal(error) ? error : new Uncertain(`${error.message}. ${UNCERTAIN}`)));
     return promise;
   }
 

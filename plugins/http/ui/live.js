@@ -80,7 +80,7 @@ class Connection {
   #open() {
     this.close = keepConnected((signal) => {
       const since = this.#needsSnapshot ? "" : this.#store.lastEvent;
-      const query = new URLSearchParams({ types: "*,user-elsewhere", snapshot: 1, history: 2048, since });
+      const query = new URLSearchParams({ types: "*,user-elsewhere", snapshot: 1, history: 3072, since });
       this.#heardAt = undefined;
       return stream("GET", `v1/events?${query}`, { signal, heard: () => (this.#heardAt = Date.now()) }, (record) => {
         if (record.kind === "snapshot") this.#needsSnapshot = false;

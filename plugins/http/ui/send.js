@@ -9,7 +9,7 @@ export class SendView extends HTMLElement {
   setUp(store) {
     this.append(
       h("div", { class: "cards" },
-        eventForm(),
+        eventForm(store),
         form("Query", "Every node may answer once.",
           [requiredField("name"), field("payload")],
           "Ask", ask),

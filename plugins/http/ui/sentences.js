@@ -1,13 +1,9 @@
 // Events and queries in words. A request for a job has its arguments, which may be secret, so it is never quoted.
 
-const REPORTS = ["run-progress", "run-done"];
-const CHECK_QUERIES = ["_checks", "_health"]; // the page's own questions
-
-/** Return an event or a query as a sentence; an empty string if it is only serfd's own traffic. */
-export function sentenceOf(kind, { name, source, payload, withheld, nodes, tags }) {
+/** Return an event or a query as a sentence. */
+export function sentenceOf(kind, { name, source, payload, nodes, tags }) {
   const message = name.startsWith("run") && messageIn(payload);
   const route = source ? ` from ${source}` : forWhom({ nodes, tags });
-  if (kind === "query" ? CHECK_QUERIES.includes(name) : REPORTS.includes(name) && (withheld || message?.id)) return "";
   if (name === "run-stop" && typeof message?.stop === "string") return `stop of deploy ${message.stop} requested${route}`;
   const job = name === "run" && (messageIn(message?.request) ?? message)?.job;
   if (typeof job === "string") return `job ${job} requested${route}`;

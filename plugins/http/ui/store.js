@@ -3,7 +3,8 @@
 import { byName, compare, described, judged, rank } from "./health.js";
 import { sentenceOf } from "./sentences.js";
 
-const EVENTS_MAX = 500;
+const QUERIES_MAX = 500;
+const CHECK_QUERIES = ["_checks", "_health"]; // the page's own questions
 const RIGHTS = ["none", "read", "write", "admin"];
 const FLASH = 2500; // milliseconds for which a change is highlighted
 const STATUS = {
@@ -19,7 +20,7 @@ export class Store extends EventTarget {
   #roundTrips = new Map();
   sorted = []; // trouble first, then by name
   failed = []; // the names of the failed members that are not switched off
-  events = []; // user events and queries, the newest first
+  queries = []; // the newest first
   maintenanceSince = new Map(); // by member, if the stream has brought its beginning
   instances = []; // trouble first, then by name
   byService = new Map();
@@ -79,13 +80,13 @@ export class Store extends EventTarget {
   happened({ kind, id = "", data }) {
     if (kind === "reset" || (id && this.lastEvent && parseId(id).epoch !== parseId(this.lastEvent).epoch)) {
       this.lastEvent = "";
-      this.events = [];
+      this.queries = [];
       this.maintenanceSince.clear();
     }
     const isNext = Boolean(id && this.lastEvent) && !this.hasReached(id);
     if (isNext || kind === "snapshot") this.lastEvent = id;
-    if (kind === "user" || kind === "user-elsewhere") this.#remember("user", id, data);
-    if (kind === "query") this.#remember(kind, id, data);
+    if (kind === "user" || kind === "user-elsewhere") this.dispatchEvent(new Event("user-event"));
+    if (kind === "query" && !CHECK_QUERIES.includes(data.name)) this.#rememberQuery(id, data);
     if (kind === "member-update") this.#noteMaintenance(data);
     if (kind === "snapshot") {
       this.#streamed = new Map(data.members.map((member) => [member.name, member]));
@@ -169,10 +170,9 @@ export class Store extends EventTarget {
     this.#changed();
   }
 
-  #remember(kind, id, event) {
-    const text = sentenceOf(kind, event);
-    const others = this.events.filter((each) => each.id !== id); // a login may bring it again, with more
-    this.events = (text ? [{ kind, id, time: event.time, text }, ...others] : others).slice(0, EVENTS_MAX);
+  #rememberQuery(id, query) {
+    const others = this.queries.filter((each) => each.id !== id); // a login may bring it again, with more
+    this.queries = [{ id, time: query.time, text: sentenceOf("query", query) }, ...others].slice(0, QUERIES_MAX);
     this.#changed();
   }
 

@@ -1,10 +1,11 @@
-// This node's history, together with the last deploys, and the user events and queries that it remembers.
+// This node's history, together with the last deploys, and the user events and queries that it knows.
 
 import { get } from "./api.js";
 import { pollDeploys } from "./deploys.js";
 import { age, clock, h, inNextFrame, numbering, patched, setChildren } from "./dom.js";
 import { here, link } from "./place.js";
 import { poll } from "./poll.js";
+import { lineOfEvent, pollEvents } from "./user-events.js";
 
 const STYLES = { join: "member-join", failed: "member-failed", leave: "member-leave", reap: "member-reap" };
 const DEPLOY_STYLES = { succeeded: "passing", failed: "critical", running: "warning" };
@@ -15,10 +16,13 @@ const REFRESH = 5000; // checks and owners change without an event
 export class EventTimeline extends HTMLElement {
   #store;
   #entries; // undefined unless they are current
+  #events; // likewise
   #deploys = [];
   #member = ""; // whose entries are shown; empty: everybody's
   #error = "";
+  #eventsError = "";
   #readHistory;
+  #readEvents;
   #drawn = new Map(); // the list's items by their line
   #draw = inNextFrame(() => this.#drawNow());
 
@@ -43,6 +47,11 @@ export class EventTimeline extends HTMLElement {
       gap: () => READ_GAP,
       isWanted: () => !this.hidden,
     });
+    this.#readEvents = pollEvents(store, () => !this.hidden && !this.#member, (events, error) => {
+      this.#events = events;
+      this.#eventsError = error?.message ?? "";
+      this.#draw();
+    });
     pollDeploys(store, this, (answer) => {
       this.#deploys = (answer?.services ?? []).flatMap(({ service, deploys }) => deploys.map((each) => lineOfDeploy(service, each)));
       this.#draw();
@@ -57,6 +66,7 @@ export class EventTimeline extends HTMLElement {
     if (name !== this.#member) [this.#member, this.#entries] = [name, undefined];
     this.scope.replaceChildren(...(name ? [`Only ${name}. `, link({ view: "events" }, "Show all")] : []));
     this.#readHistory();
+    this.#readEvents();
   }
 
   async #read(options) {
@@ -68,16 +78,17 @@ export class EventTimeline extends HTMLElement {
     if (this.hidden) return;
     const entries = this.#entries ?? [];
     const wanted = this.search.value.toLowerCase().split(/\s+/).filter(Boolean);
-    const ofCluster = [...this.#store.events.map(lineOfEvent), ...this.#deploys];
+    const events = this.#events ?? [];
+    const ofCluster = [...events.map(lineOfEvent), ...this.#store.queries.map(lineOfQuery), ...this.#deploys];
     const lines = [
       ...entries.map(({ time, kind, member, text }) => ({ time, style: STYLES[kind] ?? worstIn(text), member, text })),
       ...(this.#member ? [] : ofCluster),
     ]
-      .filter(({ member, text }) => wanted.every((word) => `${member}: ${text}`.toLowerCase().includes(word)))
+      .filter(({ member, text, ending = "" }) => wanted.every((word) => `${member}: ${text} ${ending}`.toLowerCase().includes(word)))
       .sort((a, b) => Date.parse(b.time) - Date.parse(a.time));
-    const searched = entries.length < ENTRIES_MAX ? "" : ` among the latest ${ENTRIES_MAX}`;
-    const nothing = this.#entries ? `No event matches${searched}.` : "Waiting for this node …";
-    this.empty.textContent = this.#error || (lines.length ? "" : nothing);
+    const searched = Math.max(entries.length, events.length) < ENTRIES_MAX ? "" : ` among the latest ${ENTRIES_MAX}`;
+    const nothing = this.#entries && (this.#member || this.#events) ? `No event matches${searched}.` : "Waiting for this node …";
+    this.empty.textContent = this.#error || (!this.#member && this.#eventsError) || (lines.length ? "" : nothing);
     const unique = numbering();
     this.#drawn = new Map(lines.map((line) => {
       const key = unique(line.id ?? `${line.time} ${line.member} ${line.text}`);
@@ -87,13 +98,14 @@ export class EventTimeline extends HTMLElement {
   }
 }
 
-const item = ({ time, style, member, text, event }) =>
+const item = ({ time, when, style, member, text, ending, event }) =>
   h("li", { class: style },
-    h("time", { datetime: time, title: clock(time) }, `${age(time)} ago`),
+    when ?? h("time", { datetime: time, title: clock(time) }, `${age(time)} ago`),
     h("span", {}, member && [link({ view: "events", name: member }, member), ": "], text),
+    ending && h("small", { class: "ending" }, ending),
     event && link({ view: "events", event }, "Outcome"));
 
-const lineOfEvent = ({ id, time, kind, text }) => ({ id, time, style: kind, member: "", text, event: kind === "user" && id });
+const lineOfQuery = (query) => ({ ...query, style: "query", member: "" });
 
 const lineOfDeploy = (service, { time, version, author, result }) => ({
   time: new Date(time * 1000).toISOString(),

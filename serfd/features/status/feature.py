@@ -1,6 +1,6 @@
 """`StatusFeature`: attaches the reports on the whole cluster to the agent."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from twisted.internet.defer import Deferred
 
@@ -18,6 +18,7 @@ from serfd.features.status.overview.event_survey import EventSurvey
 from serfd.features.status.overview.event_wait import EventWait
 from serfd.features.status.overview.overview import Overview
 from serfd.features.status.problem_feed.feed import ProblemFeed
+lazy from serfd.features.status.overview.event_list import ListedEvent, events_at, latest_events
 lazy from serfd.features.status.rpc_commands import event_commands, status_commands
 lazy from serfd.rpc.commands import RpcCommand
 
@@ -40,6 +41,14 @@ class StatusFeature(Feature):
     def event_wait(self, name: str, *, is_admin: bool) -> EventWait:
         """Return a wait for all plugins' handlers of the event with this name on the wire."""
         return EventWait(self._agent, self.event_survey, name, "", is_admin=is_admin)
+
+    def latest_events(self, most: int, uncounted: Collection[str]) -> "list[ListedEvent]":
+        """Return the newest user events that this member knows; see `event_list`."""
+        return latest_events(self._agent, most, uncounted)
+
+    def events_at(self, ltime: int) -> "list[ListedEvent]":
+        """Return the user events with this Lamport time that this member knows."""
+        return events_at(self._agent, ltime)
 
     @hookimpl
     def configure(self, config: Config) -> None:
