@@ -6,13 +6,15 @@ from typing import Any
 from urllib.parse import urljoin
 from urllib.request import urlopen
 
-from playwright.sync_api import BrowserContext, Page, Route, ViewportSize, expect
+from playwright.sync_api import BrowserContext, Locator, Page, Route, ViewportSize, expect
 
 from tests.end_to_end.processes import (
     LIMIT,
     LOCAL,
+    SERFCTL,
     AgentProcess,
     Agents,
+    run,
 )
 from tests.plugins.http.http_clients import TOKENS
 
@@ -52,10 +54,13 @@ def url_of(port: int) -> str:
     return f"http://127.0.0.1:{port}/"
 
 
-def serve(agents: Agents, port: int, **settings: object) -> AgentProcess:
+def serve(
+    agents: Agents, port: int, handlers: Sequence[str] = (), **settings: object
+) -> AgentProcess:
     """Start lb1, whose plugin `http` has these settings."""
     served = {"listen": [f"127.0.0.1:{port}"], "tokens": TOKENS, **settings}
-    config = {"tags": {"role": "lb"}, "plugins": {"http": served}}
+    scripts = {"script": {"handlers": list(handlers)}} if handlers else {}
+    config = {"tags": {"role": "lb"}, "plugins": {"http": served, **scripts}}
     return agents.start("serfd", "lb1", LOCAL, config=config)
 
 
@@ -95,3 +100,23 @@ def log_in(page: Page, token: str) -> None:
     page.get_by_role("button", name="Log in", exact=True).click()
     submit(page, "Token", token=token)
     expect(page.locator(".account")).to_contain_text(f"{token} ({token})")
+
+
+def serfctl(agent: AgentProcess, command: str, *arguments: str) -> str:
+    return run(SERFCTL, command, f"-rpc-addr={agent.rpc_addr}", *arguments).stdout
+
+
+def line(page: Page, text: str) -> Locator:
+    return page.locator(".events li", has_text=text)
+
+
+def open_outcome(page: Page, text: str) -> Locator:
+    line(page, text).get_by_role("link", name="Outcome").click()
+    return page.get_by_role("dialog")
+
+
+def send_page(dashboard: Dashboard) -> Page:
+    page = dashboard.open("send")
+    log_in(page, "write")
+    expect(page.locator(".login")).to_be_hidden()
+    return page

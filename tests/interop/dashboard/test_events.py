@@ -4,61 +4,29 @@ import json
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Locator, Page, Route, expect
+from playwright.sync_api import Route, expect
 
 from serfd.client import connect
 from tests.end_to_end.processes import (
-    LOCAL,
-    SERFCTL,
     AgentProcess,
-    Agents,
-    all_see_exactly,
-    run,
     until,
 )
-from tests.interop.dashboard.pages import HOSTILE, PHONE, Dashboard, log_in, row, submit
+from tests.interop.dashboard.pages import (
+    HOSTILE,
+    PHONE,
+    Dashboard,
+    line,
+    log_in,
+    open_outcome,
+    row,
+    send_page,
+    serfctl,
+    submit,
+)
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 
-DEPLOY = """
-read -r version
-echo "$SERF_SELF_NAME $version" >> runs
-while [ -e "hold.$version" ]; do sleep 0.05; done
-[ "$version$SERF_SELF_NAME" != badweb2 ] || { echo "no such release" >&2; exit 7; }
-"""
 CELLS = "rows => rows.map((row) => [...row.cells].map((cell) => cell.textContent))"
-
-
-@pytest.fixture
-def webs(dashboard: Dashboard, agents: Agents, tmp_path: Path) -> list[AgentProcess]:
-    """web1 and web2 have a handler for `deploy`. lb1, which serves the page, has none."""
-    (tmp_path / "deploy.sh").write_text(DEPLOY)
-    config = {"tags": {"role": "web"}, "event_handlers": ["user:deploy=sh deploy.sh"]}
-    started = [agents.start("serfd", name, LOCAL, config=config) for name in ("web1", "web2")]
-    for web in started:
-        dashboard.agent.join(web)
-    all_see_exactly([dashboard.agent, *started], dict.fromkeys(["lb1", "web1", "web2"], "alive"))
-    return started
-
-
-def serfctl(agent: AgentProcess, command: str, *arguments: str) -> str:
-    return run(SERFCTL, command, f"-rpc-addr={agent.rpc_addr}", *arguments).stdout
-
-
-def line(page: Page, text: str) -> Locator:
-    return page.locator(".events li", has_text=text)
-
-
-def open_outcome(page: Page, text: str) -> Locator:
-    line(page, text).get_by_role("link", name="Outcome").click()
-    return page.get_by_role("dialog")
-
-
-def send_page(dashboard: Dashboard) -> Page:
-    page = dashboard.open("send")
-    log_in(page, "write")
-    expect(page.locator(".login")).to_be_hidden()
-    return page
 
 
 def test_an_event_for_other_hosts_is_listed_with_its_choice(
@@ -178,6 +146,38 @@ def test_a_double_click_sends_once(dashboard: Dashboard) -> None:
     expect(submit(page, "Event", name="last")).to_have_text("Sent last.")
     page.get_by_role("link", name="Events").click()
     expect(page.locator(".events .user > span")).to_have_text(["event last", "event deploy"])
+
+
+@pytest.mark.parametrize("focus", ["input[name=name]", "button"])
+def test_enter_pressed_twice_sends_once(dashboard: Dashboard, focus: str) -> None:
+    page = send_page(dashboard)
+    form = page.locator("form.sending")
+    form.get_by_label("name").fill("deploy")
+    form.locator(focus).press("Enter")
+    expect(form.locator("output")).to_have_text("Sent deploy.")  # the node is faster than a finger
+    page.keyboard.press("Enter")
+    expect(form).to_contain_text("Enter sends only once")
+    form.get_by_label("name").fill("purge")
+    page.keyboard.press("Enter")
+    expect(form.locator("output")).to_have_text("Sent purge.")
+    with page.expect_response("**/v1/events/wait"):
+        form.get_by_role("button").press("Space")
+    page.get_by_role("link", name="Events").click()
+    sentences = page.locator(".events .user > span")
+    expect(sentences).to_have_text(["event purge", "event purge", "event deploy"])
+
+
+def test_enter_repeats_a_refused_event_but_not_one_that_may_have_been_sent(
+    dashboard: Dashboard,
+) -> None:
+    page = send_page(dashboard)
+    statuses = [502, 409]
+    page.route("**/v1/events/wait", lambda route: route.fulfill(status=statuses.pop()))
+    form = page.locator("form.sending")
+    form.get_by_label("name").fill("deploy")
+    for shown in ("status 409", "The event may have been sent", "Enter sends only once"):
+        page.keyboard.press("Enter")
+        expect(form).to_contain_text(shown)
 
 
 def test_the_form_refuses_a_blank_name_and_a_choice_that_it_cannot_read(

@@ -12,6 +12,8 @@ from serfd.agent.asking import NoAnswer
 from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
 from serfd.base.bounded import BoundedMap
 
+BAD_STATES = {OutcomeState.FAILED, OutcomeState.SKIPPED, OutcomeState.REPLACED}
+"""One outcome in such a state makes an event a failure."""
 SEEN_FAILURES_MAX = 1024
 """Pairs of an event and a member; one more pushes out the pair that was reported longest ago."""
 
@@ -28,7 +30,7 @@ class SeenFailures:
         for member, answer in answers.items():
             if isinstance(answer, NoAnswer):
                 continue
-            failed = [outcome for outcome in answer if outcome.state is OutcomeState.FAILED]
+            failed = [outcome for outcome in answer if outcome.state in BAD_STATES]
             if failed:
                 self._failures.renew((digest, member), list(map(_as_last_report, failed)))
             else:
@@ -42,4 +44,5 @@ class SeenFailures:
 
 def _as_last_report(outcome: PluginOutcome) -> PluginOutcome:
     """Return a failure without a script's output, which may be long."""
-    return replace(outcome, detail=f"{outcome.detail} (its last report)", full_error="")
+    detail = f"{outcome.detail} (its last report)".lstrip()
+    return replace(outcome, detail=detail, full_error="")
