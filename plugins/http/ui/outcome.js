@@ -93,7 +93,7 @@ export const remark = (text, look) => h("div", { class: "outcome" }, h("p", { cl
 
 /** Of too many rows, the last are shown: those need a look. */
 function tableOf({ result, summary, rows, without_handler: withoutHandler, withheld, isDone }) {
-  const look = (isDone && RESULT_LOOKS[result]) || "warning";
+  const look = ((isDone || result === "failed") && RESULT_LOOKS[result]) || "warning";
   return h("div", { class: "outcome", "data-withheld": withheld },
     h("h3", {}, dot(look), isDone ? summary : `So far: ${summary.slice(summary.indexOf(": ") + 2)}`),
     rows.length > 0 && h("table", {},

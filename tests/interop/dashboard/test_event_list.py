@@ -97,7 +97,6 @@ def test_an_event_that_the_member_has_missed_does_not_look_new(
     stop(dashboard)
     serfctl(web, "event", "deploy", "v1")
     dashboard.agent.restart()
-    dashboard.agent.join(web)
     all_see([web], lb1="alive")
     page = dashboard.open("events")
     expect(line(page, "event deploy").locator("time")).to_have_text("earlierarrived late")
