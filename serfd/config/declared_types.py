@@ -18,10 +18,15 @@ def types_of(declared: object) -> Types:
 
 def types_of_key(tables: Types, key: str) -> Types:
     """Return the types of the value under a key; none if no table can have that key."""
+    return _alternatives(declarations_of_key(tables, key))
+
+
+def declarations_of_key(tables: Types, key: str) -> Types:
+    """Do as `types_of_key` does, but leave unions whole, and keep their annotations."""
     found = [table.value_type for table in tables if isinstance(table, inspect.DictType)]
     for table in tables:
         found += [field.type for field in getattr(table, "fields", ()) if field.encode_name == key]
-    return _alternatives(found)
+    return found
 
 
 def types_of_entries(lists: Types) -> Types:

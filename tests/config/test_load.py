@@ -591,3 +591,13 @@ def test_each_table_of_a_list_has_its_own_line() -> None:
 def test_a_huge_file_gets_an_error_with_a_line_if_that_is_cheap(tmp_path, text, error) -> None:
     path = write(tmp_path / "f.toml", text)
     assert error_of(path).startswith(f"{path}{error}")
+
+
+@pytest.mark.parametrize("later", ['["ls", "new"]', '"ls new"'])
+def test_a_later_file_replaces_the_command_of_a_check(tmp_path, later):
+    text = "services.web = {{ port = 80, tags = ['{}'], check.command = {} }}"
+    first = write(tmp_path / "a.toml", text.format("a", '["rm", "old"]'))
+    second = write(tmp_path / "b.toml", text.format("b", later))
+    web = load([first, second]).services["web"]
+    assert web.check.command in (("ls", "new"), "ls new")
+    assert list(web.tags) == ["a", "b"]

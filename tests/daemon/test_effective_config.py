@@ -144,3 +144,28 @@ def test_the_arguments_of_every_command_of_the_bundled_plugins_are_hidden(printe
     text = "".join(f"plugins.a.{key} = ['run sesame']\n" for key in keys)
     shown = tomllib.loads(printed(text))["plugins"]["a"]
     assert {key for key in keys if "sesame" in str(shown[key])} == NO_COMMANDS
+
+
+@pytest.mark.parametrize(
+    "key",
+    [
+        "services.web.check.command",
+        "plugins.runner.jobs.a.command",
+        "plugins.health.checks.a.command",
+        *(f"plugins.owner.things.a.{key}" for key in ("gained", "lost", "check", "rank")),
+        "plugins.vip.addresses.a.close_connections",
+        *(f"plugins.hosts.{key}" for key in ("check", "reload", "verify")),
+    ],
+)
+def test_only_the_later_command_and_its_file_are_shown(printed, tmp_path, key):
+    (tmp_path / "b.toml").write_text(f"{key} = ['ls']")
+    text = printed(f"services.web.port = 80\n{key} = ['rm', 'old']", "--config", "b.toml")
+    assert f'\n{key.rpartition(".")[2]} = ["ls"]  # b.toml\n' in text
+
+
+def test_what_the_import_of_a_plugin_prints_is_no_part_of_the_output(printed, tmp_path):
+    source = "from serfd.hooks import hookimpl\nprint('hi')\n@hookimpl\ndef start(): pass\n"
+    (tmp_path / "loud.py").write_text(source)
+    (tmp_path / "b.toml").write_text("plugins.loud.to = ['b']")
+    text = printed("plugin_dirs = ['.']\nplugins.loud.to = ['a']", "--config", "b.toml")
+    assert tomllib.loads(text)["plugins"] == {"loud": {"to": ["a", "b"]}}

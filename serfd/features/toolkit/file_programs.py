@@ -15,6 +15,7 @@ from functools import partial
 from math import inf
 
 from serfd.base.limits import Backoff
+from serfd.config.commands import Command
 from serfd.features.toolkit.file_digest import digests_in
 from serfd.features.toolkit.file_on_disk import FileOnDisk
 from serfd.features.toolkit.file_settings import FileSettings
@@ -22,7 +23,7 @@ from serfd.features.toolkit.runs import Runs
 from serfd.features.toolkit.shared_reloads import SharedReloads, Sharer
 from serfd.features.toolkit.verifier import Verifier, VersionQuestion
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.system.subprocesses.command import Command, argv_of
+from serfd.system.subprocesses.command import argv_of
 from serfd.system.subprocesses.process import as_one_line, last_lines
 
 RELOAD_RETRY = Backoff(first=1.0, longest=60.0)

@@ -8,11 +8,12 @@ from typing import Annotated, ClassVar, Literal
 from msgspec import Meta, Struct
 
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
+from serfd.config.commands import Command
 from serfd.config.durations import Seconds
 from serfd.features.toolkit.common_settings import common_settings
 from serfd.features.toolkit.runs import WAIT, WAIT_MAX
 from serfd.features.toolkit.verifier import url_in
-from serfd.system.subprocesses.command import Command, argv_of
+from serfd.system.subprocesses.command import argv_of
 
 
 class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

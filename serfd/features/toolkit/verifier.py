@@ -17,13 +17,14 @@ from twisted.internet.error import ConnectError
 
 from serfd.base.limits import Backoff
 from serfd.base.problems import PRINTED, NodeProblem, ProblemSlot
+from serfd.config.commands import Command
 from serfd.config.durations import Seconds
 from serfd.config.redaction import HIDDEN, redacted
 from serfd.features.toolkit.file_digest import BLANK, digests_in
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.system.http.exchange import Url, tls_context
 from serfd.system.http.fetch import Request, fetch
-from serfd.system.subprocesses.command import Command, argv_of
+from serfd.system.subprocesses.command import argv_of
 from serfd.system.subprocesses.process import as_one_line, last_lines
 from serfd.system.tasks import Tasks
 from serfd.system.timer import Timer

@@ -2,10 +2,6 @@
 
 import shlex
 from collections.abc import Sequence
-from typing import TypeAlias
-
-Command: TypeAlias = str | tuple[str, ...]
-"""A program with its arguments, or a command line for the shell."""
 
 
 def argv_of(command: str | Sequence[str], path: str | None = None) -> Sequence[str]:

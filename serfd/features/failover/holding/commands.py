@@ -2,8 +2,9 @@
 
 import re
 
+from serfd.config.commands import Command
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.system.subprocesses.command import Command, argv_of
+from serfd.system.subprocesses.command import argv_of
 from serfd.system.subprocesses.process import last_lines
 
 OUTPUT_MAX = 2048

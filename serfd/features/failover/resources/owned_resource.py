@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from serfd.agent.arguments import checked, checks_arguments
 from serfd.base.problems import NodeProblem, ProblemSlot
+from serfd.config.commands import Command
 from serfd.config.durations import AUTO_SECONDS, Seconds
 from serfd.features.failover.holding.holder import LOOK_INTERVAL, RETRY_MAX, Holder
 from serfd.features.failover.protocol.terms import STEPS, VoterView
@@ -32,7 +33,6 @@ from serfd.features.failover.resources.settings import ResourceSettings, common_
 from serfd.features.failover.resources.splits import Splits
 from serfd.features.failover.resources.supervision import Supervision, Unit
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.system.subprocesses.command import Command
 from serfd.system.timer import Timer
 from serfd.system.waiters import Waiters
 

@@ -5,6 +5,7 @@ from typing import Literal
 from msgspec import Struct
 
 from serfd.agent.view.selection import Selection
+from serfd.config.commands import Command
 from serfd.config.durations import AUTO_SECONDS, Seconds, SecondsOrAuto
 from serfd.features.failover.election.owners import Owners
 from serfd.features.failover.election.rules import check_lease, check_voters, quorum_size
@@ -12,7 +13,6 @@ from serfd.features.failover.holding.holder import TIMEOUT
 from serfd.features.failover.protocol.terms import ALLOWANCE, TERM
 from serfd.features.toolkit.common_settings import common_settings
 from serfd.plugin_host.api.plugin_agent import PluginAgent
-from serfd.system.subprocesses.command import Command
 
 RESTART_WAIT_MAX = 3600.0
 """The highest allowed value of the setting `wait_for_restart`, in seconds."""
