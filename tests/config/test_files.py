@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from serfd.base.package_files import example_config
 from serfd.config import files as config_files
 
 
@@ -55,3 +56,29 @@ def test_a_key_is_located_in_each_file_that_sets_it_unless_they_are_huge(tmp_pat
     assert config_files.locate(paths, "plugins.a.urls[1]") == f"{one}:2 + {two}:1"
     (tmp_path / "3.toml").write_text("#" * (1 << 20))
     assert config_files.locate(paths, "plugins.a.urls[1]") == ""
+
+
+@pytest.mark.parametrize(
+    ("site", "bind"),
+    [
+        ("bind = '10.0.0.1'", "10.0.0.1"),
+        ("from_env.bind = 'SET'", "10.0.0.2"),
+        ("from_env.bind = 'UNSET?'", "127.0.0.1:7946"),
+        ("log_level = 'WARN'", "127.0.0.1:7946"),
+    ],
+)
+def test_the_examples_bind_counts_only_if_no_other_file_has_one(tmp_path, site, bind):
+    (tmp_path / "serfd.toml").write_text(example_config())
+    (tmp_path / "10-site.toml").write_text(site)
+    tables = config_files.read([tmp_path], variables={"SET": "10.0.0.2"}.get)
+    assert tables.merged["bind"] == bind
+    assert ("serfd.toml" in tables.sources_of("bind")) is bind.startswith("127.")
+
+
+@pytest.mark.parametrize(
+    ("name", "bind"), [("serfd.toml", "127.0.0.1"), ("zz.toml", "127.0.0.1:7946")]
+)
+def test_a_bind_that_somebody_has_chosen_overrides_an_earlier_file(tmp_path, name, bind):
+    (tmp_path / "10-site.toml").write_text("bind = '10.0.0.1'")
+    (tmp_path / name).write_text(f"bind = '{bind}'")
+    assert config_files.read([tmp_path]).merged["bind"] == bind
