@@ -195,10 +195,10 @@ def test_the_form_refuses_a_blank_name_and_a_choice_that_it_cannot_read(
         ("tags", "role=(", "invalid choice"),
     ]:
         expect(submit(page, "Event", **good | {name: value})).to_contain_text(error)
-    submit(page, "Event", name="last", tags="role=[a-z]{1,2}, zone=.*")
+    submit(page, "Event", name="last", tags="role=[a-z]{1,2}, zone=|.*")
     page.get_by_role("link", name="Events").click()
     sentences = page.locator(".events .user > span")
-    expect(sentences).to_have_text(["event last for role=[a-z]{1,2} and zone=.*"])
+    expect(sentences).to_have_text(["event last for role=[a-z]{1,2} and zone=|.*"])
 
 
 def test_the_list_of_events_keeps_the_selection_and_the_focus(dashboard: Dashboard) -> None:

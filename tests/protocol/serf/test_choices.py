@@ -66,6 +66,8 @@ def test_a_plugin_sends_to_chosen_members_and_learns_of_a_mistyped_choice(cluste
     ("choice", "why"),
     [
         ({"tags": {"role": "wbe"}}, "no member matches"),
+        ({"tags": {"canary": ".*"}}, "also chooses the members without that tag"),
+        ({"tags": {"role": "web*"}}, "only repeats the character before it"),
         ({"nodes": ["n1", "m2"]}, "there is no member 'm2'"),
         ({"tags": {"role": "("}}, "invalid choice"),
         ({"tags": dict.fromkeys("abcdefghi", ".*")}, "9 tags, at most 8"),
