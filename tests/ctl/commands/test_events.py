@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from serfd.base.unheard import ALONE, CUT_OFF
 from tests.ctl.runs import done, member_map, record, started
 from tests.fake_agent import HELLO, RecordedAgent, reply
 
@@ -107,3 +108,15 @@ def test_a_person_learns_which_setting_limits_the_size(
         assert f" {setting}_size_limit " in lines[1]
     else:
         assert len(lines) == 1
+
+
+@pytest.mark.parametrize(
+    ("error", "status", "said"),
+    [(CUT_OFF, 3, "Do not send it again"), (ALONE, 0, "Note: no other member is alive")],
+)
+def test_an_event_that_nobody_has_heard_is_reported(run, error, status, said):
+    with RecordedAgent(HELLO + reply(2, error)) as agent:
+        code, out, err = run("event", "-rpc-addr", agent.address, "deploy")
+    assert (code, "dispatched!" in out) == (status, not status)
+    assert said in err
+    assert b"FailIfUnheard\xc3" in agent.received
