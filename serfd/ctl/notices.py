@@ -21,6 +21,12 @@ lazy from serfd.client.connection import Connection
 lazy from serfd.config.options import Parsed
 
 _STATUSES = ("alive", "leaving", "left", "failed")
+_TAG_LIFETIMES = {
+    "restart": "this lasts until serfd restarts; to keep a tag, write it in [tags]",
+    "reboot": "this lasts until the host reboots; to keep a tag, write it in [tags]",
+    "never": "the tags_file keeps this, also across a reboot",
+}
+"""By the agent's `changed_tags_end`."""
 
 
 def mistaken_filter(client: Connection, status: str, name: str) -> str:
@@ -112,8 +118,14 @@ def not_failed(client: Connection, given: Parsed) -> str:
 
 def absent_tag(client: Connection, deleted: Iterable[str]) -> str:
     """Before `tags -delete`, name the first of these tags that the agent does not have."""
-    tags = client.stats()["tags"] or {}
+    stats = client.stats()
+    tags = (stats["tags"] or {}) | stats.get("dropped_tags", {})
     return next((_no_such("tag", key, tags) for key in deleted if key not in tags), "")
+
+
+def tag_lifetime(client: Connection) -> str:
+    """After `tags -set`, say how long that lasts, if the agent tells."""
+    return _TAG_LIFETIMES.get(client.stats()["agent"].get("changed_tags_end", ""), "")
 
 
 def absent_key(client: Connection, key: str) -> str:
