@@ -1,4 +1,4 @@
-"""A standby that has lost its own link does not take the holder for dead."""
+"""A member that has lost its own link does not take the others for dead."""
 
 import pytest
 
@@ -31,6 +31,7 @@ class Pair:
             interface = self.gossip_interfaces.get(str(wanted.ip))
             return interface and kernel.Found(interface, is_foreign=True)
 
+        monkeypatch.setattr(address, "_now", lambda: cluster.now)
         monkeypatch.setattr(kernel, "find", find)
         monkeypatch.setattr(kernel, "has_interface", lambda _: True)
         monkeypatch.setattr(kernel, "has_carrier", lambda name: name not in self.without_carrier)
@@ -99,8 +100,30 @@ def test_so_does_one_whose_advertised_address_is_that_of_a_nat(pair):
     assert pair.holders_after(15) == {"n2"}
 
 
-def test_a_holder_whose_direct_cable_loses_its_carrier_goes_on(pair):
+@pytest.mark.parametrize("links", [{"n1-lan", "n1-gossip"}, {"n1-lan"}], ids=len)
+def test_a_holder_with_a_pulled_cable_stays_without_the_address(pair, links):
     pair.start()
+    pair.without_carrier = set(links)
+    with pair.cluster.partition("n2"):
+        assert pair.holders_after(60) == {"n2"}
+        pair.without_carrier.clear()
+        assert pair.holders_after(SETTLE - 2) == {"n2"}
+    assert pair.holders_after(60) == {"n1"}
+
+
+def test_a_holder_that_sees_all_lack_a_carrier_goes_on(pair):
+    pair.start()
+    pair.without_carrier = {"n2-lan"}
+    pair.cluster.run(5)
     pair.without_carrier = {"n1-lan", "n1-gossip", "n2-lan", "n2-gossip"}
     with pair.cluster.partition("n2"):
         assert pair.holders_after(60) == {"n1"}
+
+
+def test_a_former_holder_takes_the_address_of_a_dead_partner_once_its_link_is_steady(pair):
+    pair.start()
+    pair.without_carrier = {"n1-lan", "n1-gossip"}
+    pair.cluster.fail("n2")
+    assert pair.holders_after(60) == set()
+    pair.without_carrier.clear()
+    assert pair.holders_after(SETTLE + 2) == {"n1"}
