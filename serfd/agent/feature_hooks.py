@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from pluggy import HookimplMarker, HookspecMarker
 from twisted.internet.defer import Deferred
 
+from serfd.agent.reminder import Reminder
 from serfd.config.settings import Config
 
 PROJECT = "serfd_features"
@@ -43,6 +44,12 @@ class FeatureHooks(Protocol):
 
         This must change nothing: the reload may yet fail, and `serfd --check` calls it too.
         """
+
+    # Status.
+
+    @_hookspec
+    def reminders(self) -> Sequence[Reminder]:
+        """Return the feature's notes for `serfctl status`."""
 
     # Changes of the users' plugins.
 

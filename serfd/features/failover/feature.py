@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from serfd.agent.agent import Agent
 from serfd.agent.feature import Feature
 from serfd.agent.feature_hooks import hookimpl
+from serfd.agent.reminder import Reminder
 from serfd.config.settings import Config
 from serfd.features.services.drain.feature import DrainFeature
 from serfd.features.services.feature import ServicesFeature
@@ -50,6 +51,11 @@ class FailoverFeature(Feature):
     def rpc_commands(self) -> "Mapping[str, RpcCommand]":
         """Return the commands of `serfctl owner`."""
         return commands(lambda: self.resources)
+
+    @hookimpl
+    def reminders(self) -> list[Reminder]:
+        """Return the notes about resources that have had two holders."""
+        return [] if self._resources is None else self._resources._overlaps.reminders()
 
     @hookimpl
     def prepare_stop(self) -> None:

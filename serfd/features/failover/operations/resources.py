@@ -25,6 +25,7 @@ from serfd.features.failover.operations.downtime import Downtime
 from serfd.features.failover.operations.drain_rules import needed_vote, obstacles
 from serfd.features.failover.operations.failures import ResourceFailures
 from serfd.features.failover.operations.inheritances import Inheritances
+from serfd.features.failover.operations.overlaps import Overlaps
 from serfd.features.failover.operations.questions import ReportsQuestion, Survey
 from serfd.features.failover.operations.removals import Removals
 from serfd.features.failover.operations.reports import (
@@ -102,6 +103,7 @@ class Resources:
         self._downtime = Downtime(agent, self._reports.values, self._ask_living)
         self._failures = ResourceFailures(agent, self._ask_living, self._failure_ended)
         self._removals = Removals(agent, self._reports.values, self._failures.end)
+        self._overlaps = Overlaps(agent, self._reports.values)
 
     @property
     def is_stopping(self) -> bool:
@@ -115,6 +117,7 @@ class Resources:
             self._downtime.stop()
             self._failures.stop()
             self._removals.stop()
+            self._overlaps.stop()
 
     def survey(self) -> "Deferred[ResourceList]":
         """Ask the living members for their resources; a silent one costs about a second."""
@@ -190,6 +193,7 @@ class Resources:
 
         def end() -> None:
             self._listeners.pop(session, None)
+            self._overlaps.lease_ended(session)
             last = self._reports.pop(session, None)
             # A report without voters is that of a resource which membership alone elects.
             if last is not None and (last.voters or self._failures.has_failed(last)):
@@ -206,6 +210,7 @@ class Resources:
         """Replace the report of a lease that follows the orders."""
         self._reports[session] = report
         self._downtime.changed(report)
+        self._overlaps.changed(session, report)
         self._failures.changed(self._current(report))
         self._report_changes.wake()
         if self.is_drained and report.state != RELEASED:
