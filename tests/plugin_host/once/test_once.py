@@ -80,7 +80,8 @@ def test_slow_work_after_another_members_failure_is_no_warning(cluster, desk):
         assert desk.begun == ["n1", "n2"]
         assert [cluster.problems(on=name) for name in ("n1", "n2", "n3")] == [[], [], []]
         desk.seconds = 0
-        cluster.simulation.pass_time(20)
+        desk.errors.clear()
+        cluster.run(20)
 
 
 def test_a_long_call_elsewhere_is_named_but_not_announced(cluster, desk):

@@ -3,6 +3,7 @@
 import pytest
 from twisted.internet.task import deferLater
 
+from serfd.plugin_host.once.notices import UNTRUE
 from tests.plugin_host.once.pagers import start
 from tests.plugins.script.script_host import result
 
@@ -89,4 +90,4 @@ def test_a_skip_of_an_untrue_page_ends_all_its_warnings_and_no_later_page(after_
 def test_an_untrue_page_is_not_retried(after_return):
     site = after_return
     (why,) = site.change("retry", "n3", on="n1")["Refused"].values()
-    assert ("no longer true" in why, site.after(5)) == (True, [])
+    assert (why, site.after(5)) == (UNTRUE, [])
