@@ -128,9 +128,9 @@ class QueryRouter:
                     await runner.await_start(left)
                     continue
                 asked.add(runner.plugin.name)
-                answer = await runner.ask(call, left)
-                if answer is not None:
-                    await self._respond(runner, query, answer)
+                result = await runner.ask(call, left)
+                if result is not None and result.answer is not None:
+                    await self._respond(runner, query, result.answer)
                     return
             self._agent.built_in_queries.answer(query)
         finally:
