@@ -1,4 +1,4 @@
-"""`QueryRouter`: offers each query to the plugins, and sends the first answer.
+"""`QueryRouter`: offers each query to the plugins, and sends the first answer or failure.
 
 Unlike events, queries wait in no queue, because the asking node does not wait for long.
 """
@@ -17,8 +17,9 @@ from serfd.agent.built_in_queries import BUILT_IN_QUERIES
 from serfd.base.errors import AnswerTooLong, CommandError
 from serfd.base.limits import LimitedLog, Shares
 from serfd.events import Query
+from serfd.plugin_host.delivery.plugin_state import RUNNING, PluginState
 from serfd.plugin_host.delivery.runner import PluginRunner
-from serfd.plugin_host.hook_calls import call_for
+from serfd.plugin_host.hook_calls import HookResult, Outcome, call_for
 from serfd.plugin_host.loading.building import in_call_order
 from serfd.system.tasks import Tasks
 
@@ -27,6 +28,13 @@ QUERIES_MAX = 64
 `query_heard` of each plugin has the same limit, and misses further ones."""
 QUERIES_SHARE = 48
 """The most queries from one node that plugins work on at the same time, out of `QUERIES_MAX`."""
+
+_ENDINGS = {
+    Outcome.FAILED: "has raised an error",
+    Outcome.TIMED_OUT: "was cancelled",
+    Outcome.CRASHED: "has lost its process",
+}
+"""What the asker is told of a failed call. An error's own text could hold a secret."""
 
 log = logging.getLogger("serfd.hooks.host")
 
@@ -99,6 +107,7 @@ class QueryRouter:
             if not self._overflow_logged:
                 self._overflow_logged = True
                 log.warning("queries in progress: %s; leaving further ones unanswered", refusal)
+            self._agent.report_query_failure(query, "its plugins are busy with too many queries")
             return
         self._in_progress.take(asker)
         _ = self._tasks.start(self._ask(query, asker), "Asking plugins")
@@ -114,6 +123,7 @@ class QueryRouter:
             await deferLater(self._clock, 0)  # a hook is never called inside the listener
             call = call_for(query)
             asked: set[str] = set()
+            results: dict[PluginRunner, HookResult | None] = {}
             # The plugins are looked up after each wait, because a reload may have replaced them.
             while others := [
                 answerer for answerer in self._answerers if answerer.plugin.name not in asked
@@ -128,11 +138,13 @@ class QueryRouter:
                     await runner.await_start(left)
                     continue
                 asked.add(runner.plugin.name)
-                result = await runner.ask(call, left)
+                result = results[runner] = await runner.ask(call, left)
                 if result is not None and result.answer is not None:
                     await self._respond(runner, query, result.answer)
                     return
             self._agent.built_in_queries.answer(query)
+            if reason := _reason_of_failure(results):
+                self._agent.report_query_failure(query, reason)
         finally:
             self._in_progress.give_back(asker)
             if not self._in_progress.taken:
@@ -153,3 +165,18 @@ class QueryRouter:
                     f"{call_for(query)}: the answer has {len(answer)} bytes, "
                     "more than query_response_size_limit allows"
                 )
+
+
+def _reason_of_failure(results: Mapping[PluginRunner, HookResult | None]) -> str:
+    """Return what has kept these plugins from answering; empty if they just have no answer."""
+    for runner, result in results.items():
+        if result is not None and not result.is_done:
+            # A call is postponed only if the plugin's process has ended before reading it.
+            outcome = result.outcome if result.retry_in is None else Outcome.CRASHED
+            return f"plugin {runner.plugin.name} {_ENDINGS[outcome]}; see the log there"
+    # It comes last, because nobody knows whether such a plugin would have answered.
+    for runner, result in results.items():
+        is_failing = runner.state in RUNNING or runner.state is PluginState.START_FAILED
+        if result is None and is_failing:
+            return f"plugin {runner.plugin.name} is failing, and was not asked; see the log there"
+    return ""

@@ -16,6 +16,7 @@ from serfd.config.instance_fields import later_values
 from serfd.events import Instance, Member, MemberEvent, Query, QueryAnswer, UserEvent
 from serfd.protocol.serf.coordinates import Coordinate
 from serfd.protocol.serf.keys import LIST, KeyResult
+from serfd.protocol.serf.query_values import QueryFailure
 
 Reader: TypeAlias = Callable[[object], Any]
 """Converts a decoded value to the right type; None becomes the zero value."""
@@ -245,6 +246,8 @@ def query_rest(query: Query) -> bytes:
 
 def answer_body(answer: QueryAnswer) -> bytes:
     """Encode the body of a record with an answer (spec/rpc 8)."""
+    if isinstance(answer, QueryFailure):
+        return pack({"From": answer.sender, "Reason": answer.reason, "Type": "failure"})
     return pack(
         {
             "From": answer.sender,

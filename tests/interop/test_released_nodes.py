@@ -112,3 +112,18 @@ def test_a_member_catches_up_with_a_deploy_that_an_old_one_was_asked_for(
     assert "Not known" not in serfctl(present, "deploys").stdout
     assert runs() == {"old": ["2"], "present": ["2"], "away": ["2"]}
     assert not any("Traceback" in agent.log() for agent in agents.all)
+
+
+def test_only_a_new_asker_learns_of_failed_queries_and_only_from_new_members(agents, start_release):
+    handler = "-event-handler=query:load=echo no disk >&2; exit 3"
+    members = agents.cluster({"go": "serf", "new": "serfd", "other": "serfd"}, handler)
+    members["old"] = start_release("old", handler)
+    members["old"].join(members["new"])
+    all_see_exactly(members.values(), dict.fromkeys(members, "alive"))
+    for name, member in members.items():
+        asked = serfctl(member, "query -timeout=3s -relay-factor=2 load")
+        told = "Failed on new, other: script 'echo': exit status 3\n"
+        silent = "No answer: go, new, old, other\n"
+        assert asked.stderr == silent + (told if name in ("new", "other") else "")
+        assert asked.stdout.endswith("Total Acks: 4\nTotal Responses: 0\n")
+        assert asked.returncode == 0

@@ -1,7 +1,8 @@
-"""`query`: sends a query to the cluster, and names the chosen members that have not answered."""
+"""`query`: sends a query to the cluster, and says which members have not answered, and why."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from contextlib import suppress
 lazy from collections.abc import Collection, Mapping
 lazy from typing import Any
@@ -31,7 +32,7 @@ lazy from serfd.client.connection import Connection
 lazy from serfd.config.options import Parsed
 
 SILENT_SHOWN = 50
-"""The most members that are named as living but silent, and likewise as down."""
+"""The most members that are named as living but silent, as down, or for one reason of failure."""
 
 
 def query(given: Parsed) -> str:
@@ -47,6 +48,7 @@ def query(given: Parsed) -> str:
     nodes = given.texts("node")
     acks: list[str] = []
     responses: dict[str, str] = {}
+    failures: dict[str, str] = {}
     request = commands.query(
         name,
         payload,
@@ -59,12 +61,17 @@ def query(given: Parsed) -> str:
     )
     if is_called_serf():  # Serf's command looks for a pattern anywhere in the value
         request.body = {**(request.body or {}), "FilterTags": tags}
+    else:
+        request.body = {**(request.body or {}), "WantFailures": True}
     with connect(given, "the members to answer; the agent ends the query in time") as client:
         answers = client.answers(request)
         if not as_json:
             say(f"Query '{escape_line(name)}' dispatched\n")
         try:
             for answer in answers:
+                if answer.get("Type") == "failure":
+                    failures[str(answer["From"])] = str(answer.get("Reason"))
+                    continue
                 if answer.get("Type") == "ack":
                     acks.append(str(answer["From"]))
                 else:
@@ -78,6 +85,8 @@ def query(given: Parsed) -> str:
         else:
             if not is_called_serf():
                 _name_the_silent(client, nodes, tags, responses)
+        finally:
+            _name_the_failed(failures, responses)
     if as_json:
         return json_text({"Acks": acks or None, "Responses": dict(sorted(responses.items()))})
     totals = f"Total Acks: {len(acks)}\n" if want_ack else ""
@@ -107,6 +116,16 @@ def _name_the_silent(
         silent = sorted(names.difference(answered))
         if silent:
             complain(f"No answer{why}: {escape_line(some_names(silent, SILENT_SHOWN))}")
+
+
+def _name_the_failed(failures: Mapping[str, str], answered: Collection[str]) -> None:
+    """Print to stderr why handlers have failed, except on members that have answered after all."""
+    by_reason: dict[str, list[str]] = defaultdict(list)
+    for name, reason in sorted(failures.items()):
+        if name not in answered:
+            by_reason[reason].append(name)
+    for reason, names in by_reason.items():
+        complain(escape_line(f"Failed on {some_names(names, SILENT_SHOWN)}: {reason}"))
 
 
 def _matching_members(client: Connection, tags: Mapping[str, str]) -> tuple[set[str], set[str]]:

@@ -34,6 +34,7 @@ from serfd.protocol.serf.recent_ring import RecentRing
 from serfd.protocol.wire.serf_messages import (
     NO_BROADCAST,
     WANTS_ACK,
+    WANTS_FAILURES,
     QueryMessage,
     Relay,
     encode,
@@ -160,7 +161,26 @@ class QueryReceiver:
         heard = self._answerable.get((query.ltime, query.id))
         if heard is None:
             raise CommandError("response is past the deadline")
-        self.answer(heard, payload)
+        try:
+            self.answer(heard, payload)
+        except AnswerTooLong:
+            limit = f"query_response_size_limit = {self.response_size_limit}"
+            self.report_failure(query, f"its answer is too large for {limit}")
+            raise
+
+    def report_failure(self, query: Query, reason: str) -> None:
+        """Tell an asker that wants it why a handler has failed; the query can still be answered.
+
+        Only the first failure is sent, and none after an answer or after the deadline.
+        """
+        heard = self._answerable.get((query.ltime, query.id))
+        if heard is None or heard.answered or heard.has_failed:
+            return
+        asked = heard.message
+        # The reason names this node's plugins and scripts, which is nothing for a stranger.
+        if asked.flags & WANTS_FAILURES and self._is_from_member(asked):
+            heard.has_failed = True
+            self._send(heard, encode(heard.failure(self.own_name, reason)))
 
     def answer(self, heard: HeardQuery, payload: bytes) -> None:
         """Send an answer. Raises CommandError if it is too long, not the first, or over a rate."""
@@ -217,7 +237,7 @@ class QueryReceiver:
             return False
 
     def _repeat(self, message: QueryMessage) -> None:
-        """Send the acknowledgement and the answer again: the asker lacks one of them."""
+        """Send all messages about a query again: the asker lacks the ack or the answer."""
         query = self._repeatable.get((message.ltime, message.id))
         if query is None or query.repeated >= ASKED_AGAIN_MAX:
             return
@@ -238,6 +258,13 @@ class QueryReceiver:
                 shown(query.message.source_node),
             )
 
+    def _is_from_member(self, message: QueryMessage) -> bool:
+        """Whether the address for a query's answers is that of the member which it names."""
+        asker = self.members.get(message.source_node)
+        if asker is None or len(message.addr) not in (4, 16):
+            return False
+        return asker.peer.address == socket_address(message.addr, message.port)
+
     def _send(self, heard: HeardQuery, encoded: bytes, *, again: bool = False) -> None:
         """Send a message directly to the asker, and through relays as it requests (spec/serf 11.6).
 
@@ -248,8 +275,7 @@ class QueryReceiver:
             self.context.log.debug("query %s has no address to answer to", shown(message.name))
             return
         to = socket_address(message.addr, message.port)
-        asker = self.members.get(message.source_node)
-        is_stranger = asker is None or asker.peer.address != to
+        is_stranger = not self._is_from_member(message)
         if is_stranger and not self._stranger_rate.take(self.context.now):
             self.context.log.warn_limited(
                 "stranger",

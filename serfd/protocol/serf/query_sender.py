@@ -29,8 +29,10 @@ from serfd.protocol.serf.query_values import (
 )
 from serfd.protocol.wire.serf_messages import (
     IS_ACK,
+    IS_FAILURE,
     NO_BROADCAST,
     WANTS_ACK,
+    WANTS_FAILURES,
     QueryMessage,
     QueryResponse,
     encode,
@@ -128,7 +130,7 @@ class QuerySender:
             port=local.port,
             source_node=self.own_name,
             filters=encode_filters(params),
-            flags=WANTS_ACK if params.want_ack else 0,
+            flags=_flags_of(params),
             relay_factor=params.relay_factor,
             timeout_ns=int(timeout * 1e9),
             name=name,
@@ -160,7 +162,7 @@ class QuerySender:
         return asked is not None and asked.id == message.id
 
     def response(self, message: QueryResponse, source: Address) -> None:
-        """A response or an acknowledgement arrived."""
+        """A response, an acknowledgement or the report of a failure arrived."""
         asked = self._open.get(message.ltime)
         if asked is None or asked.id != message.id:
             self.context.log.debug("reply for non-running query (LTime: %d)", message.ltime)
@@ -175,6 +177,10 @@ class QuerySender:
             self.context.log.warn_limited(
                 "address", "Ignoring an answer of %s from %s", shown(message.sender), source
             )
+            return
+        if message.flags & IS_ACK and message.flags & IS_FAILURE:
+            if failure := asked.take_failure(message):
+                self._askers[message.ltime].answered(failure)
             return
         answer = asked.take(message)
         kind = "acks" if message.flags & IS_ACK else "responses"
@@ -253,6 +259,13 @@ class QuerySender:
         # The time for compiling patterns is rationed only for other nodes' queries.
         self.receiver.compile_budget.allow(pattern)
         return True
+
+
+def _flags_of(params: QueryParams) -> int:
+    flags = WANTS_ACK if params.want_ack else 0
+    if params.want_failures:
+        flags |= WANTS_FAILURES
+    return flags
 
 
 def _ask_again_pause(timeout: float) -> float:

@@ -6,10 +6,11 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from serfd.base.errors import CommandError, WireError
+from serfd.base.problems import printable
 from serfd.events import Query, QueryAnswer, QueryDone
 from serfd.protocol.serf.patterns import matcher
 from serfd.protocol.wire.gomsgpack import as_bytes, pack, string, unpack, unpack_list
-from serfd.protocol.wire.serf_messages import IS_ACK, QueryMessage, QueryResponse
+from serfd.protocol.wire.serf_messages import IS_ACK, IS_FAILURE, QueryMessage, QueryResponse
 
 QUERIES_OPEN_MAX = 1024
 """Queries of this node that are open at the same time; Serf's internal queries are not counted."""
@@ -28,6 +29,8 @@ FILTERS_MAX = 64
 """Filters of one query; a query with more matches no node."""
 PATTERNS_SIZE_MAX = 1024
 """Bytes of all patterns of one query. What compiling them costs is limited by `CompileBudget`."""
+REASON_MAX = 200
+"""Bytes of the reason with which a member reports that its handler has failed."""
 INTERNAL = "_serf_"
 """Queries whose name starts with this are Serf's own."""
 PING = "_serf_ping"
@@ -54,6 +57,22 @@ class QueryParams(NamedTuple):
     own_address_only: bool = False
     """Whether an answer counts only if it comes from the answering member's address; otherwise,
     anyone can answer in the name of others."""
+    want_failures: bool = False
+    """Whether the answers include each `QueryFailure`."""
+
+
+class QueryFailure(QueryAnswer):
+    """A member's report that a handler has failed. Like an acknowledgement, it is no answer.
+
+    Another handler of that member may still answer, so the query goes on.
+    """
+
+    __slots__ = ()
+
+    @property
+    def reason(self) -> str:
+        """Why the handler has failed, as one line for people."""
+        return printable(self.payload.decode(errors="replace"))
 
 
 EVERYBODY = QueryParams()
@@ -123,7 +142,16 @@ def check_size(message: QueryMessage) -> None:
 class OpenQuery:
     """A query that this node has asked, and which members have answered it (spec/serf 11.7)."""
 
-    __slots__ = ("_acks", "_acks_suffice", "_awaited", "_responses", "asked_again", "id", "params")
+    __slots__ = (
+        "_acks",
+        "_acks_suffice",
+        "_awaited",
+        "_failures",
+        "_responses",
+        "asked_again",
+        "id",
+        "params",
+    )
 
     def __init__(
         self,
@@ -143,6 +171,7 @@ class OpenQuery:
         self._awaited = audience
         self._acks: set[str] = set()
         self._responses: set[str] = set()
+        self._failures: set[str] = set()
         self.asked_again = 0
         """How many times the members that had not answered were asked again."""
 
@@ -154,6 +183,15 @@ class OpenQuery:
             return None
         seen.add(message.sender)
         return QueryAnswer(message.sender, message.payload, is_ack)
+
+    def take_failure(self, message: QueryResponse) -> QueryFailure | None:
+        """Count a report of a failure. Return None unless it is the first news from its member."""
+        sender = message.sender
+        is_known = sender in self._failures or sender in self._responses
+        if is_known or not self.params.want_failures or len(self._failures) >= ANSWERS_MAX:
+            return None
+        self._failures.add(sender)
+        return QueryFailure(sender, message.payload[:REASON_MAX], is_ack=True)
 
     @property
     def is_answered(self) -> bool:
@@ -187,8 +225,9 @@ class HeardQuery(Struct, eq=False):
     message: QueryMessage
     deadline: float
     answered: bool = False
+    has_failed: bool = False
     sent: list[bytes] = []
-    """The messages sent to the asker, encoded: the acknowledgement and the answer."""
+    """The messages sent to the asker, encoded: the acknowledgement, a failure and the answer."""
     repeated: int = 0
     """How many times these messages were sent again."""
 
@@ -207,6 +246,12 @@ class HeardQuery(Struct, eq=False):
     def acknowledgement(self, name: str) -> QueryResponse:
         """Return this node's acknowledgement, unsent."""
         return QueryResponse(self.message.ltime, self.message.id, name, IS_ACK, b"")
+
+    def failure(self, name: str, reason: str) -> QueryResponse:
+        """Return this node's report that a handler has failed, unsent."""
+        payload = reason.encode(errors="replace")[:REASON_MAX]
+        asked = self.message
+        return QueryResponse(asked.ltime, asked.id, name, IS_ACK | IS_FAILURE, payload)
 
 
 def check_name(name: str, payload: bytes) -> None:

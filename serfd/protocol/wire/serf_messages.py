@@ -52,6 +52,10 @@ IS_ACK = 1
 """Flag of a query response."""
 NO_BROADCAST = 2
 """Flag of a query that must not be spread further."""
+WANTS_FAILURES = 4
+"""Flag of a query whose asker understands `IS_FAILURE`. Only serfd sets it (spec/serf 11.8)."""
+IS_FAILURE = 4
+"""Flag of a query response, together with `IS_ACK`: its payload says why a handler has failed."""
 
 _TAGS_HEAD = b"\xff"
 """What stands before the tags in a node's metadata, from Serf protocol 3 on."""

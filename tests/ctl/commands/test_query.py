@@ -44,6 +44,20 @@ def test_a_host_that_reboots_is_down_but_one_that_has_gone_for_good_is_not(run):
     assert ask(run, listed + reply(4, "no member matches")) == ""
 
 
+def test_failures_go_to_stderr_by_their_reason_unless_an_answer_follows(run):
+    reasons = {"n3": "broken", "n1": "too large", "n2": "broken", "n4": "a\nb"}
+    failures = b"".join(
+        reply(2, "", {"From": name, "Reason": reason, "Type": "failure"})
+        for name, reason in reasons.items()
+    )
+    records = HELLO + reply(2) + failures + record(2, "n1", "response", b"3") + done()
+    with RecordedAgent(records + reply(3, "", {"Members": LIVING}), hangs_up=True) as agent:
+        code, out, err = run("query", "-rpc-addr", agent.address, "-no-ack", "lag")
+    assert (code, out) == (0, "Query 'lag' dispatched\nResponse from 'n1': 3\nTotal Responses: 1\n")
+    assert err == "No answer: n2\nFailed on n2, n3: broken\nFailed on n4: a\\nb\n"
+    assert b"WantFailures\xc3" in agent.received
+
+
 def test_the_answers_are_printed_even_if_the_agent_then_lists_no_members(run):
     assert ask(run, b"").startswith("Cannot tell whether all chosen members have answered: ")
 
