@@ -1,6 +1,7 @@
 """`/v1/events/list`: the user events that this member knows, and how each has ended here."""
 
 from dataclasses import dataclass
+from typing import Any
 
 from serfd.hooks import Agent, HttpAnswer
 from serfd.hooks._bundled import ListedEvent, events_at, latest_events, timestamp
@@ -67,7 +68,7 @@ class EventList:
         )
 
 
-def _payload_for(caller: Caller, event: ListedEvent) -> dict[str, str]:
+def _payload_for(caller: Caller, event: ListedEvent) -> dict[str, Any]:
     if event.payload is None or not caller.sees_payloads:
         return {}
     if caller.right >= Right.ADMIN:

@@ -5,7 +5,7 @@ import { age, clock, h } from "./dom.js";
 import { poll } from "./poll.js";
 import { sentenceOf } from "./sentences.js";
 
-const READ_GAP = 500; // milliseconds
+const READ_GAP = 1000; // milliseconds; the node reads all its results for each answer
 const REFRESH = 3000; // a retry comes without an event
 const REFRESH_WHILE_RUNNING = 1000;
 

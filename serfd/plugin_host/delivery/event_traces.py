@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from serfd.agent.event_outcomes import EventTrace, OutcomeState
 from serfd.events import UserEvent
-from serfd.plugin_host.delivery.row import PastEvent, Row
+from serfd.plugin_host.delivery.row import PastEvent, Row, identity_of
 from serfd.plugin_host.delivery.runner import PluginRunner
 from serfd.plugin_host.delivery.table import Table
 
@@ -24,17 +24,29 @@ def traces_in(
         if runner is None or "user_event" not in runner.plugin.hooks:
             yield from _ended(name, table)
         elif runner.plugin.traits.has_handlers:
-            for event in filter(runner.deliveries.context.terms.matches, recent):
-                yield EventTrace(event, name, OutcomeState.UNKNOWN)
+            yield from _expected(name, runner, recent)
             yield from _ended(name, table)
             yield from _unfinished(name, runner)
         else:
             yield from _passed_on(name, runner, recent)
 
 
+def _expected(
+    plugin: str, runner: PluginRunner, recent: Sequence[UserEvent]
+) -> Iterator[EventTrace]:
+    """Yield the recent events that the plugin's filters match, and matched when they arrived."""
+    terms = runner.deliveries.context.terms
+    by_name = {event.name: event for event in recent}
+    names = {name for name, event in by_name.items() if terms.matches(event)}
+    # The ring does not keep `coalesce`, so its events may not equal those of the rows.
+    unmatched = (row.event for row in runner.deliveries.table.unmatched)
+    declined = {identity_of(it) for it in unmatched if type(it) is UserEvent and it.name in names}
+    for event in recent:
+        if event.name in names and identity_of(event) not in declined:
+            yield EventTrace(event, plugin, OutcomeState.UNKNOWN)
+
+
 def _ended(plugin: str, table: Table) -> Iterator[EventTrace]:
-    for row in table.unmatched:  # such an event ends as it arrives
-        yield EventTrace(row.event, plugin, row.state, row.arrived_at or row.ended_at)
     for row in table.ended:
         yield EventTrace(row.event, plugin, row.state, _arrival_of(row), row.ended_at)
     for row in table.failed.values():
@@ -56,8 +68,8 @@ def _passed_on(
     plugin: str, runner: PluginRunner, recent: Sequence[UserEvent]
 ) -> Iterator[EventTrace]:
     """Yield the traces in a plugin without handlers, which only show when an event has arrived."""
-    for trace in _ended(plugin, runner.deliveries.table):
-        yield trace._replace(state=OutcomeState.NONE)
+    for row in runner.deliveries.table.unmatched:
+        yield EventTrace(row.event, plugin, OutcomeState.NONE, row.arrived_at or row.ended_at)
     for event in recent:
         if event.name in runner.plugin.traits.unknown_outcomes:
             yield EventTrace(event, plugin, OutcomeState.UNKNOWN)

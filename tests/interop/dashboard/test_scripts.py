@@ -45,12 +45,12 @@ def test_a_skipped_event_leaves_no_problem(dashboard: Dashboard, agents: Agents)
     assert run(SERFCTL, "event", address, "-wait", "deploy", "v2").returncode == 1
     page = dashboard.open("problems")
     problems = page.get_by_role("region", name="Problems")
-    expect(problems).to_contain_text("web1: script 'exit' failed for the event 'deploy'")
+    expect(problems).to_contain_text("web1: plugin rollout has a failed event, 'deploy'")
     expect(problems).to_contain_text("run serfctl status on web1")
     expect(problems).not_to_contain_text("exit status 3")  # the error could quote a payload
     problems.get_by_role("button", name="Log in to see it").click()
     submit(page, "Token", token="read")
-    expect(problems).to_contain_text("the event 'deploy': exit status 3")
+    expect(problems).to_contain_text("script 'exit': exit status 3")
     assert run(SERFCTL, "deliveries", address, "-skip=all", "rollout").returncode == 0
     expect(page.locator("h1")).to_have_text("No problems")
     assert "failed" not in run(SERFCTL, "status", address).stdout

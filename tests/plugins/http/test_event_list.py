@@ -68,6 +68,14 @@ def test_each_event_has_its_state_in_the_plugins_that_handle_it(cluster):
     assert ask(cluster, "GET", "/v1/events/list?limit=-1").status == 400
 
 
+def test_a_handler_that_is_added_later_is_not_blamed_for_an_earlier_event(cluster):
+    cluster.load("script", handlers=["user:backup=true"])
+    cluster.user_event("purge", coalesce=True)
+    cluster.run(10)
+    cluster.reload("script", handlers=["user:purge=true"])
+    assert [event["states"] for event in listed(cluster)] == [{}]
+
+
 @pytest.mark.parametrize("own_process", [False, True])
 def test_an_id_outlasts_a_reload_without_a_state_dir(serf_cluster, own_process):
     cluster = serf_cluster(2)
