@@ -28,6 +28,8 @@ class RunRecord(Struct, frozen=True, omit_defaults=True):
     output: str = ""
     is_silent: bool = False
     """Whether the script has exited with 1 without any output, and so may only be a filter."""
+    is_unseen: bool = False
+    """Whether no daemon saw it end, and it has left no status, or only the status 1."""
 
     @property
     def attempts(self) -> int:

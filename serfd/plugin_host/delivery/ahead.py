@@ -34,8 +34,8 @@ class Ahead:
             return 0
         return self._size
 
-    def take(self) -> list[Pending]:
-        """Begin the rows of a batch, and return their events."""
+    def take(self) -> list[tuple[Pending, str]]:
+        """Begin the rows of a batch, and return their events, each with its ticket."""
         table = self._table
         # The last event stays, so that changes can still be merged into it.
         count = max(0, min(self._size, len(table.waiting) - 1))
@@ -46,7 +46,7 @@ class Ahead:
                 break
             table.begin(row)
             self.rows.append(row)
-        return [row.pending for row in self.rows]
+        return [(row.pending, row.ticket) for row in self.rows]
 
     def next(self) -> Row:
         """Return the row at which the process has arrived."""
