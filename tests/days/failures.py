@@ -80,15 +80,13 @@ class _Place:
         own_runs = [run for run in self._runs(event) if run.host == self._host]
         if any(not run.is_ok and run.act != "later" for run in own_runs):
             return Answer.YES
-        # The handler has not had its say here, so the event was cut off, passed over, or not owed.
-        is_cut = record.has_step(CUTS, [self._host], since=record.sent_at[event.number])
-        if record.has_once(self._table):
-            return Answer.DOUBTFUL
-        if not is_cut:
+        if self._host not in event.owed:
             return Answer.NO
-        # For a hook it is a warning if the call had begun, and otherwise only a note.
-        is_named = self._table not in HOOK_TABLES
-        return Answer.YES if is_named and self._host in event.owed else Answer.DOUBTFUL
+        # The event has not run here. With `once`, this member may have left it to another. For a
+        # hook, it is a warning if serfd had begun the call, and otherwise only a note.
+        if record.has_once(self._table) or self._table in HOOK_TABLES:
+            return Answer.DOUBTFUL
+        return Answer.YES
 
     def _has_succeeded(self, event):
         """Whether the event has succeeded, and serfd must know that."""
@@ -102,9 +100,11 @@ class _Place:
         if "durable" in record.tables[self._table]:  # it repeats a call that was cut off
             return Answer.YES
         runner = [last_run.host]
+        # Only a post goes on to its end after serfd has cancelled it.
+        cuts = CUTS if self._table == "my_post" else []
         began, ended = last_run.began, last_run.ended
         is_killed = record.has_step(["kill"], runner, since=began, until=ended + LAG)
-        is_cut = record.has_step(CUTS, runner, since=began, until=ended + GRACEFUL_LAG)
+        is_cut = record.has_step(cuts, runner, since=began, until=ended + GRACEFUL_LAG)
         return Answer.DOUBTFUL if is_killed or is_cut else Answer.YES
 
     def _is_replaced(self, event):

@@ -132,6 +132,7 @@ class Operator:
             row.id: row.number
             for host in self._hosts.members
             for row in self._hosts.deliveries(host, table)
+            if row.number  # an event that has ended before a restart has lost its payload
         }
         force = ["-force"] if order.action == "retry" else []
         arguments = ["-all", f"-{order.action}={wanted}", *force, table]

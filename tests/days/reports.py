@@ -7,7 +7,7 @@ from itertools import product
 from tests.days.hosts import Row
 from tests.days.plan import PAGER
 from tests.days.record import RUNS_FILE
-from tests.days.views import Views, is_about_failed_events, read_alerts, read_members
+from tests.days.views import Views, read_alerts, read_members
 
 SILENCE_MAX = 90
 """The seconds without a run that end the wait. serfd may pause for a minute between two calls."""
@@ -39,10 +39,7 @@ class Reports:
     stuck: set[tuple[str, str]] = field(default_factory=set)
     """The places that have not handled the last event, or list one as waiting or running."""
     mentions: dict[tuple[str, str], list[str]] = field(default_factory=dict)
-    """For each place, the sections of its host's `serfctl status` that name its table.
-
-    The problems that are about failed events count as a section `failures`.
-    """
+    """For each place, the sections of its host's `serfctl status` that name its table."""
     outcomes: dict[int, Outcome] = field(default_factory=dict)
     """By the event's number."""
     looks: list[Views] = field(default_factory=list)
@@ -59,9 +56,7 @@ def collect_reports(hosts, record, *, lingers):
     record.read_runs()
     for host, table in record.places():
         status = hosts.serfctl(host, "status")
-        status["failures"] = list(filter(is_about_failed_events, status["problems"]))
-        status["problems"] = [it for it in status["problems"] if it not in status["failures"]]
-        sections = ["failures", "problems", "findings", "notes"]
+        sections = ["problems", "findings", "notes"]
         reports.mentions[host, table] = [name for name in sections if table in str(status[name])]
     record.read_alarms()
     for event in record.events:

@@ -32,10 +32,7 @@ class Rule(StrEnum):
     OUTCOME_OUTLASTS_RESTART = "outcome-outlasts-restart"
     """After a restart or a kill, `serfctl outcome` finds the event, and no member is unsure."""
     STATUS_TRUE = "status-true"
-    """`serfctl status` names a stuck table, but no faultless one.
-
-    A table that works has no problem but its failed events.
-    """
+    """`serfctl status` names a stuck table, but no faultless one. One that works has no error."""
     STATUS_NAMES_FAILURE = "status-names-failure"
     """`serfctl status` names a table with a failed event until a newer one of its name succeeds."""
     VIEWS_AGREE = "views-agree"

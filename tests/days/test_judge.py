@@ -223,7 +223,7 @@ def test_the_status_must_not_name_a_faultless_table():
 
 def test_the_status_must_not_call_a_table_that_works_a_problem():
     day = day_with_listed_failure()
-    day.status_names_table("failures")
+    day.status_names_table("findings")
     assert day.broken() == set()
     day.status_names_table("problems")
     assert day.broken() == {Rule.STATUS_TRUE}
