@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from serfd.hooks import Agent, Member, UserEvent, readable
-from serfd.hooks._bundled import is_alive, timestamp
+from serfd.hooks._bundled import has_lost_sight_of, is_alive, timestamp
 
-from ..alert import MEMBER, Alert
+from ..alert import MEMBER, UNWATCHED, Alert
 from ..reports import PROBLEMS, SERVICE_CHANGED, EventReport
 from ..timing import BACKDATING, LIFETIME, PROBLEM_LIFETIME, TIMEOUT_MAX
 from .own import Format, encode, text_of
@@ -49,8 +49,9 @@ class Alerts(Format):
         entries = []
         for alert in alerts:
             annotations = {"summary": alert.cause, **alert.details, "reporter": self.node}
+            annotations["summary"] = alert.qualified(annotations["summary"])
             if with_remedies:
-                annotations |= {"cause": alert.cause, "remedy": alert.remedy}
+                annotations |= {"cause": alert.qualified(alert.cause), "remedy": alert.remedy}
                 annotations |= {"members": names_of(alert.members)} if alert.members else {}
                 annotations |= {"due_to": alert.due_to} if alert.due_to else {}
             ends = now + self._lifetime(alert) if alert.ended is None else alert.ended - BACKDATING
@@ -76,6 +77,8 @@ class Alerts(Format):
     def resolved(self, name: str, member: Member | None, time: float) -> dict[str, Any]:
         """Return the end of the alert about a member, which this node may no longer know."""
         verb = "is back" if is_alive(member) else "is gone"
+        if has_lost_sight_of(self._agent, name):
+            verb = f"is {UNWATCHED}"
         return {
             "labels": self._labels_of(name),
             "annotations": self._annotations(name, member, verb),

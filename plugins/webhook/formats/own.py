@@ -71,16 +71,22 @@ def fields_of(report: EventReport, node: str) -> dict[str, Any]:
 def _problem(alert: Alert) -> dict[str, Any]:
     return {
         "key": alert.key,
-        "state": "firing" if alert.ended is None else "resolved",
+        "state": _state_of(alert),
         "severity": severity_of(is_outage=alert.is_outage),
         "kind": alert.kind,
         "subject": alert.subject,
-        "cause": alert.cause,
+        "cause": alert.qualified(alert.cause),
         "remedy": alert.remedy,
         "members": alert.members,
         "output": alert.details.get("output", ""),
         "since": timestamp(alert.began),
     } | ({"due_to": alert.due_to} if alert.due_to else {})
+
+
+def _state_of(alert: Alert) -> str:
+    if alert.ended is None:
+        return "firing"
+    return "unwatched" if alert.is_unwatched else "resolved"
 
 
 def _member(member: Member) -> dict[str, Any]:

@@ -18,7 +18,7 @@ from serfd.hooks import (
 )
 from serfd.hooks._bundled import cut
 
-from ..alert import INSTANCE, MEMBER, PROBLEM, Alert, is_withdrawn
+from ..alert import INSTANCE, MEMBER, PROBLEM, UNWATCHED, Alert, is_withdrawn
 from ..reports import EventReport
 from .own import text_of
 
@@ -44,7 +44,7 @@ _VERBS = {
     "member-join": "has joined",
     "member-leave": "has left",
     "member-update": "has changed",
-    "member-reap": "has been forgotten",
+    "member-reap": "is no longer listed",
 }
 _INERT_WORD = re.compile(r"\(?'?-{0,2}[^\W_]+(['-][^\W_]+)*'?\)?[,.:;]?")
 """A word in which no chat finds emphasis, a link, a mention or an emoji. Telegram takes every `_`
@@ -174,7 +174,8 @@ def _lines_of_alerts(alerts: Sequence[Alert], quote: Quote) -> list[str]:
     """Return a line for each problem, or group of like ones. A remedy is given only once."""
     alike: dict[object, list[Alert]] = {}
     for alert in alerts:
-        alike.setdefault((alert.name, _likeness(alert), alert.ended is None), []).append(alert)
+        state = alert.ended is None, alert.is_unwatched
+        alike.setdefault((alert.name, _likeness(alert), state), []).append(alert)
     lines = []
     remedies = {""}
     for first, *others in alike.values():
@@ -197,6 +198,8 @@ def _heading(alert: Alert, quote: Quote) -> str:
     where = f" on {quote(names_of(alert.members))}" if alert.name == PROBLEM else ""
     if alert.ended is None:
         return f"{'Outage' if alert.is_outage else 'Warning'}{where}"
+    if alert.is_unwatched:
+        return UNWATCHED.capitalize()
     # Members leave a shared alert without a post, so its end has only those that recovered last.
     is_shared = where and "member" not in alert.labels
     return f"Ended, last{where}" if is_shared else f"Ended{where}"

@@ -157,7 +157,9 @@ class BodyTemplate(Format):
             values |= {"changes": [], "tags": {}, "name": labels.get("member")}
             values |= {name: labels.get(name) for name in ("service", "instance")}
             values |= {name: problems[0][name] for name in (*OF_ONE_PROBLEM, "output")}
-            return values | {"state": self._states.get(values["state"], values["state"])}
+            # A pager knows only two states. It would refuse a third, and keep its incident open.
+            state = "firing" if report.alerts[0].ended is None else "resolved"
+            return values | {"state": self._states.get(state, state)}
         for change in values.setdefault("changes", [])[:1]:
             values |= {"service": change["service"], "instance": change["id"]}
             values |= {"health": change["after"] or "gone", "output": change["output"]}

@@ -41,6 +41,7 @@ from .reconnection import Reconnection
 from .roles import ReporterRole, role_in
 from .sender_choice import SenderChoice
 from .unheld import UnheldResources
+from .unwatched import is_unwatched
 
 
 class Reconciler:
@@ -264,7 +265,14 @@ class Reconciler:
             self.told.amend(unmuted)
         snapshot = await self._take_snapshot()
         now = self._agent.wall_clock()
-        return snapshot, changes_of(self.told.open, snapshot.found, snapshot.is_unknown, now)
+        changes = changes_of(
+            self.told.open,
+            snapshot.found,
+            snapshot.is_unknown,
+            now,
+            is_unwatched=partial(is_unwatched, self._agent),
+        )
+        return snapshot, changes
 
     async def _take_snapshot(self) -> ProblemSnapshot:
         """Return what is wrong now, and a test for the alerts that this node cannot judge."""
