@@ -41,6 +41,12 @@ sleep {SLOW}
 for _ in $(seq 600); do [ -e evening ] && break; sleep 1; done
 ./note "$1 ends"
 """
+SLOW_FILTER = """#!/bin/sh
+[ "$SERF_USER_EVENT" = scan ] || exit 1
+./note "$SERF_SELF_NAME scans"
+for _ in $(seq 120); do [ -e "$SERF_SELF_NAME/has-stopped" ] && break; sleep 0.5; done
+grep -q virus
+"""
 SYSTEMCTL = """#!/bin/sh
 case "$*" in
     is-system-running) cat "$(dirname "$0")/state" ;;
@@ -60,6 +66,7 @@ async def user_event(agent, event):
         await asyncio.sleep(3)
 """
 FILTERS = [
+    "user=./scan",
     "user=grep -q release && ./note $SERF_SELF_NAME releases",
     "member-join=grep -q role=cache && ./note $SERF_SELF_NAME adds a cache",
     'member-leave,member-failed=[ "$SERF_SELF_ROLE" = lb ] && ./note $SERF_SELF_NAME removes',
@@ -110,6 +117,7 @@ class Site:
         self._url = url
         write_program(folder / "note", NOTE)
         write_program(folder / "slow", SLOW_WORK)
+        write_program(folder / "scan", SLOW_FILTER)
         (folder / "notes").touch()
         self.hosts = {name: self._start(agents, name) for name in ROLES}
         first, *others = self.hosts.values()
@@ -159,8 +167,12 @@ class Site:
         self.serfctl(name, "reload")
 
     def stop(self, name):
+        """Stop a daemon while a filter runs, which ignores its event only after that."""
+        self.serfctl("n1", "event", f"-node={name}", "scan")
+        self.wait_for(f"{name} scans")
         self.hosts[name].signal(signal.SIGUSR2)  # as the systemd unit does
         self.hosts[name].exit_code()
+        (self._folder / name / "has-stopped").touch()
 
     def start(self, name):
         self.hosts[name].restart()
@@ -266,8 +278,8 @@ def test_filters_slow_work_reloads_a_restart_and_a_reboot_raise_no_alert(
     (tmp_path / "evening").touch()
     site.wait_for(*(f"{work} ends" for work in slow_work))
 
-    assert [problem for problem in site.problems() if problem["subject"] != real] == []
-    assert [problem for problem in posted if problem["subject"] != real] == []
-    assert [note for note in site.notes() if note.startswith("paged")] == []
+    false = [it["cause"] for it in [*posted, *site.problems()] if it["subject"] != real]
+    false += [note for note in site.notes() if note.startswith("paged")]
+    assert not false, "\n".join(false)
     assert "swept" in site.notes()
     assert "not run" in site.serfctl("n3", "deliveries", "script"), "n3 has not seen its reboot"
