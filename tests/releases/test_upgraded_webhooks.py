@@ -1,10 +1,11 @@
 """Three real daemons with plain tables are upgraded from the last release."""
 
 import signal
+from collections import Counter
 
 import pytest
 
-from tests.end_to_end.processes import agents, all_see_exactly, until_is
+from tests.end_to_end.processes import agents, all_see_exactly, until, until_is
 from tests.plugins.webhook.receivers import receiver
 from tests.releases.holdings import holders
 from tests.releases.sources import ROOT, last_release_in
@@ -86,3 +87,67 @@ def test_a_resource_has_one_holder_and_each_event_one_post(agents, receiver, tmp
         site.check()
         site.deploy(name)
         site.check()
+
+
+def start_with(agents, folder, name, code, tables):
+    config = {"state_dir": str(folder / name), "plugins": tables}
+    agent = agents.prepare("serfd", name, config=config, env={"PYTHONPATH": str(code)})
+    agents.launch(agent)
+    return agent
+
+
+def test_beside_the_last_release_a_dead_host_is_posted_and_paged_once(agents, receiver, tmp_path):
+    table = {"plugin": "webhook", "url": f"http://{receiver.address}/", "once": True}
+    tables = {
+        "pages": table | {"events": ["problems"]},
+        "events": table | {"events": ["member-failed"]},
+    }
+    codes = {"n1": ROOT, "n2": last_release_in(tmp_path / "old"), "n3": ROOT, "n4": ROOT}
+    running = [start_with(agents, tmp_path, name, code, tables) for name, code in codes.items()]
+    for agent in running[1:]:
+        agent.join(running[0])
+    all_see_exactly(running, dict.fromkeys(codes, "alive"))
+
+    def told():
+        posts = [request.json for request in receiver.requests]
+        pages = (it for post in posts for it in post.get("problems", ()) if it["kind"] == "member")
+        failures = (it for post in posts for it in post.get("members", ()))
+        return Counter(f"{it['state']} {it['subject']}" for it in pages) + Counter(
+            f"failed {it['name']}" for it in failures
+        )
+
+    # The wait for the second page is also the time in which the first could be repeated.
+    running[2].kill()
+    until("n3 is paged for", lambda: told()["firing n3"])
+    running[3].kill()
+    until_is("the posts", told, Counter(["firing n3", "failed n3", "firing n4", "failed n4"]))
+
+
+def test_posts_that_the_last_release_has_stored_arrive_after_the_upgrade(
+    agents, receiver, tmp_path
+):
+    table = {"plugin": "webhook", "url": f"http://{receiver.address}/", "once": True}
+    table |= {"durable": True, "hook_timeout": "10m", "in_order": False}
+    tables = {"posts": table | {"events": ["user:deploy", "member-leave"]}}
+    receiver.answer = (503, {"Retry-After": "300"})
+    old = start_with(agents, tmp_path, "n1", last_release_in(tmp_path / "old"), tables)
+    other = start_with(agents, tmp_path, "n2", ROOT, {})
+    other.join(old)
+    with other.client() as client:
+        client.event("deploy", b"v1", coalesce=False)
+        until("the post is refused", lambda: receiver.requests)
+        client.leave()
+    all_see_exactly([old], {"n1": "alive", "n2": "left"})
+    old.signal(signal.SIGTERM)
+    old.exit_code()
+    receiver.posts()
+    receiver.answer = (200, {})
+    new = agents.prepare(
+        "serfd", "n1", config={"state_dir": str(tmp_path / "n1"), "plugins": tables}
+    )
+    agents.launch(new)
+    until_is(
+        "the posts",
+        lambda: [it.json["event"] for it in receiver.requests],
+        ["user", "member-leave"],
+    )

@@ -32,7 +32,7 @@ def crash(cluster, names):
 
 def restart_slowly(cluster, names):
     crash(cluster, names)
-    cluster.run(6)
+    cluster.run(10)
     for name in names:
         cluster.simulation.restart(name)
     cluster.run(10)

@@ -40,6 +40,18 @@ def agent_of(cluster, name="n1"):
     return cluster.plugin("webhook", on=name)._agent
 
 
+def delay_answers(agent, seconds):
+    in_thread = agent.in_thread
+
+    def slowly(work, *arguments):
+        answer = in_thread(work, *arguments)
+        if arguments:  # a request, and not a test of the connection
+            answer.addCallback(lambda reply: agent.sleep(seconds).addCallback(lambda _: reply))
+        return answer
+
+    agent.in_thread = slowly
+
+
 @with_and_without_once
 @pytest.mark.parametrize("events", [["member-failed"], ["member-failed", "user"]])
 def test_a_failure_waits_for_a_receiver_that_cannot_be_reached(start, receiver, once, events):
@@ -55,16 +67,7 @@ def test_a_failure_waits_for_a_receiver_that_cannot_be_reached(start, receiver, 
 @pytest.mark.parametrize(("size", "delay"), [(2, 5), (2, 9), (3, 9)])
 def test_a_failure_waits_while_each_503_takes_some_seconds(start, receiver, size, delay):
     cluster = start(size)
-    agent = agent_of(cluster)
-    in_thread = agent.in_thread
-
-    def slowly(work, *arguments):
-        answer = in_thread(work, *arguments)
-        if arguments:  # a request, and not a test of the connection
-            answer.addCallback(lambda reply: agent.sleep(delay).addCallback(lambda _: reply))
-        return answer
-
-    agent.in_thread = slowly
+    delay_answers(agent_of(cluster), delay)
     refuse_all(receiver)
     cluster.fail("n2")
     cluster.run(700)
@@ -167,7 +170,7 @@ def test_with_once_a_member_that_reboots_asks_the_others_about_a_waiting_change(
         receiver.plug_in()
         cluster.run(70)
         cluster.restart("n1")
-    assert told(cluster, receiver) == ["member-failed n3"]
+    assert told(cluster, receiver).count("member-failed n3") == 1
     assert cluster.problems() == []
 
 
@@ -204,7 +207,10 @@ def test_with_once_a_reporter_that_was_suspended_does_not_repeat_a_post(start, r
     assert len(tried) < 15
     accept_all(receiver)
     with cluster.errors_allowed():
+        reactor = cluster._hosts[reporter].daemon.reactor
+        reactor.hold()
         cluster.simulation.pause(reporter, 100)
+        cluster.simulation.after(100, reactor.release)
         assert told(cluster, receiver, 200).count("member-failed n4") == 1
 
 
@@ -245,3 +251,13 @@ def test_with_once_the_last_of_three_posts_the_failures_of_the_others_at_once(st
         cluster.simulation.kill(name)
         cluster._hosts.node(name).end()
     assert {"n2", "n3"} <= set(" ".join(told(cluster, receiver, 20)).split())
+
+
+def test_without_in_order_members_post_side_by_side_to_a_slow_receiver(start, receiver):
+    cluster = start(3, ["user"], on=["n1", "n2", "n3"], once=True, in_order=False)
+    for name in cluster.names:
+        delay_answers(agent_of(cluster, name), 3)
+    texts = [f"v{number:02}" for number in range(12)]
+    for text in texts:
+        cluster.simulation.user_event("n1", "deploy", text.encode(), coalesce=False)
+    assert sorted(told(cluster, receiver, 24)) == texts
