@@ -47,8 +47,8 @@ def told(cluster, receiver):
 
 
 def lose_post(cluster, receiver, happen):
-    """Keep the receiver down until the post of what happens has been given up."""
-    receiver.refuses = lambda post: True
+    """Let the receiver fail until the post of what happens has been given up."""
+    receiver.refuses, receiver.refusal = lambda post: True, (500, {})
     with cluster.errors_allowed():
         happen()
         cluster.run(35)
@@ -128,7 +128,7 @@ def test_an_instance_is_posted_although_its_event_was_given_up(
 
 
 def test_an_outage_is_posted_although_a_restart_has_lost_its_event(cluster, receiver, table, told):
-    cluster.load("webhook", on="n1", **table("service-changed"))
+    cluster.load("webhook", on="n1", **table("service-changed"), durable=False)
     told(SOON)
     receiver.refuses = lambda post: True
     cluster.set_service("n4", "shop", "critical")
