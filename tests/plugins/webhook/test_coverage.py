@@ -41,7 +41,8 @@ def told(cluster, receiver):
                 f"{problem['state']} {problem['kind']}" for problem in post.get("problems", ())
             ]
             found += problems or [post["event"]]
-        return sorted(text for text in found if not text.endswith("webhook"))
+        # The warnings about the refused posts themselves are left out.
+        return sorted(text for text in found if not text.endswith(("webhook", "plugin")))
 
     return told
 

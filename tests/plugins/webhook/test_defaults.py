@@ -343,6 +343,7 @@ def test_a_short_outage_keeps_a_user_event_ahead_of_a_later_change(load, receive
 def test_equal_events_of_two_clusters_have_different_ids(load, receiver):
     for seed in (1, 2):
         cluster = load(seed=seed, once=True)
+        cluster.run(seed / 1000)  # only virtual clusters get an event in the same microsecond
         send(cluster, "latest")
         cluster.run(5)
         cluster.close()
