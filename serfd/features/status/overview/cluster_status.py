@@ -87,7 +87,7 @@ class ClusterStatus(Struct, frozen=True):
     switched_off: list[str] = []
     """Members that have gone away during their maintenance, and do not count as down. They are
     among `failed` too, unless they have left for a reboot. Empty while there is a `doubt`."""
-    reaped: list[str] = []
-    """Members that have been missing for longer than `reconnect_timeout`, and are not forgotten."""
     notes: list[ClusterNote] = []
     """Doubts about plugins, such as lost events or a long wait."""
+    reaped: list[str] = []
+    """Members that have been missing for longer than `reconnect_timeout`, and are not forgotten."""
