@@ -378,6 +378,13 @@ class Ledger:
             digest in self._best_rival_claims and self._best_rival_claims[digest][0].name == member
         )
 
+    def end_claim_of(self, member: str, digest: bytes) -> None:
+        """Turn nobody away any more for a member that has declined the item."""
+        if self.has_claimed(member, digest):
+            del self._best_rival_claims[digest]
+        if self._member_in_call == member:
+            self._member_in_call = ""
+
     @property
     def is_early(self) -> bool:
         """Whether this node's last claim has had to wait only for older events."""

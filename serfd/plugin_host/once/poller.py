@@ -161,6 +161,14 @@ class Poller:
             for part in _in_parts(items):
                 _ = self._request(member, Poll(Purpose.DONE, items), part)
 
+    def tell_declined(self, items: list[Item]) -> None:
+        """Tell the members with the plugin that a user event is free again.
+
+        Otherwise an event that all decline would hold up the later ones for a `PAUSE` per member.
+        """
+        for member in sorted(self._ledger.peers.known):
+            _ = self._request(member, Poll(Purpose.DONE, items), items)
+
     async def tell_all(self, items: list[Item]) -> set[str]:
         """Give receipts to all living members; return the silent members, and the failed ones."""
         poll = Poll(Purpose.DONE, items)
