@@ -8,7 +8,9 @@ from tests.plugin_host.dead_letters.stories import STORIES
 
 KILLED = 21
 """Both members are killed before their snapshots have the events that they have stored."""
-FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3, 4, KILLED)]
+JOINED = 1000
+"""A member that knows no other joins between its claim and its call."""
+FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3, 4, KILLED, JOINED)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35) if seed != KILLED]
 
 

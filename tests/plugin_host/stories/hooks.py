@@ -57,6 +57,8 @@ class Hooks:
             return  # the daemon is being torn down
         event = record.events[int(user_event.payload)]
         sees = {it.name for it in agent.members() if it.status in _LIVING}
+        if record.setup.once:  # a member may have joined on the call's way to the hook
+            sees &= life.saw_at_claim
         call = Call(event, life, record.now(), sees)
         for calls in (record.calls, life.calls, event.calls):
             calls.append(call)

@@ -107,6 +107,8 @@ class Life:
     boot: str = ""
     met_at: float = inf
     """When it had first merged another member's state, as far as the statuses show."""
+    saw_at_claim: set[str] = field(default_factory=set)
+    """With `once`, the members that it listed as living when it last won a claim."""
     listed: set[Event] = field(default_factory=set)
     """The events that it lists as failed when the story ends."""
     accepted: dict[Event, float] = field(default_factory=dict)
