@@ -605,7 +605,7 @@ def test_versions_and_deploys_are_shown_as_text(
     assert ("ada on " in listed, "hunter2" in listed + page.content()) == (True, False)
 
 
-def test_a_failed_deploy_has_a_note_until_it_is_skipped(
+def test_a_failed_deploy_stays_a_warning_after_a_reload_until_it_is_skipped(
     dashboard: Dashboard, agents: Agents
 ) -> None:
     rollout = {"plugin": "script", "handlers": ["user:deploy=exit 3"], "wait": True}
@@ -613,10 +613,10 @@ def test_a_failed_deploy_has_a_note_until_it_is_skipped(
     dashboard.agent.join(web)
     address = f"-rpc-addr={web.rpc_addr}"
     assert run(str(SERFCTL), "event", address, "-wait", "deploy", "v2").returncode == 1
-    run(str(SERFCTL), "reload", address)  # ends the script's warning, so only the note remains
+    run(str(SERFCTL), "reload", address)
     page = dashboard.open("problems")
-    expect(page.get_by_label("Notes")).to_contain_text("web1: plugin rollout has 1 failed event")
-    expect(page.locator(".verdict h1")).to_contain_text("1 note")
+    expect(page.locator(".finding")).to_contain_text("web1: plugin rollout has a failed event")
+    expect(page.locator(".verdict h1")).to_have_text("1 warning")
     expect(dashboard.open("deploys").locator("deploy-list")).to_contain_text("only rolling deploys")
     assert run(str(SERFCTL), "deliveries", address, "-skip=all", "rollout").returncode == 0
-    expect(dashboard.open("problems").locator(".verdict h1")).not_to_contain_text("note")
+    expect(dashboard.open("problems").locator(".verdict h1")).to_have_text("No problems")
