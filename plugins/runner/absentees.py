@@ -45,16 +45,20 @@ def _in_own_list(agent: Agent, job: Job, request: RunRequest) -> dict[str, objec
             down[name] = member
     selected = filter(job.selects, down.values())
     names = sorted({*unknown, *(member.name for member in selected if request.is_for(member))})
-    return {"absent": _first_of(names), "absent_total": len(names)} if names else {}
+    return (
+        {"absent": fitting_names(names, NAMES_SIZE_MAX), "absent_total": len(names)}
+        if names
+        else {}
+    )
 
 
-def _first_of(names: list[str]) -> list[str]:
-    """Return as many names as fit into `NAMES_SIZE_MAX`, with their quotes and commas."""
+def fitting_names(names: list[str], room: int) -> list[str]:
+    """Return as many names as fit into `room` bytes, with their quotes and commas."""
     fitting = []
     size = 0
     for name in names:
         size += len(ascii(name)) + 1
-        if size > NAMES_SIZE_MAX:
+        if size > room:
             break
         # JSON has only valid text, but a member's name may be any bytes.
         fitting.append(name.encode(errors="replace").decode())

@@ -31,6 +31,8 @@ class LostRun:
     is_running: Callable[[], bool]
     ended: Callable[[float, EndedRun | None], None]
     """Gets the run's date, and its record or None if that is lost."""
+    report_loss: Callable[[str], None]
+    """Gets the id of a run whose result is lost."""
 
     def __post_init__(self) -> None:
         self._run_id = self.outcomes[self.job_name].running
@@ -59,6 +61,7 @@ class LostRun:
         self.ended(self._date, record)
         self.outcomes.ended(self.job_name, self._run_id)
         if record is None:
+            self.report_loss(self._run_id)
             lost = EndedRun(
                 id=self._run_id,
                 job=self.job_name,
