@@ -10,7 +10,13 @@ from msgspec.structs import astuple
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.base.text import cut, escape_line
 from serfd.plugin_host.delivery.row import PastEvent, Row, past_of
-from serfd.plugin_host.delivery.table import ENDED_MAX, LATEST_MAX, RESULT_AGE_MAX, Table
+from serfd.plugin_host.delivery.table import (
+    ENDED_MAX,
+    LATEST_MAX,
+    RESULT_AGE_MAX,
+    Table,
+    interleaved,
+)
 from serfd.plugin_host.durable.journal_file import Entries, Result, ResultSlot
 
 DETAIL_MAX = 200
@@ -33,7 +39,6 @@ class ResultRows:
         table = self._table
         # The table outlasts a plugin that a reload removes and adds again.
         is_new = not (table.ended or table.ended_changes)
-        rows = []
         for result in results:
             if result.kind == "user":
                 self._last_user_event = result.serial
@@ -42,11 +47,14 @@ class ResultRows:
             self._used.add(_slot_of(result))
             age = max(0.0, table.date() - result.time)
             is_own = result.member == self._member and result.era == self._era
-            if is_new and is_own and age < RESULT_AGE_MAX:
-                rows.append(row := self._row_of(result, age))
-                (table.ended if result.kind == "user" else table.ended_changes).append(row)
-        done = (row for row in rows if row.state is not OutcomeState.FAILED)
-        table.latest += sorted(done, key=lambda row: row.ended_at)[-LATEST_MAX:]
+            rows = table.ended if result.kind == "user" else table.ended_changes
+            # Whatever its date, a result does not expire before an earlier one does.
+            if is_new and is_own and (rows or age < RESULT_AGE_MAX):
+                rows.append(self._row_of(result, age))
+        if is_new:
+            loaded = interleaved([table.ended, table.ended_changes])
+            done = [row for row in loaded if row.state is not OutcomeState.FAILED]
+            table.latest += done[-LATEST_MAX:]
 
     def entry_for(self, row: Row) -> tuple[ResultSlot, Result]:
         """Return what to store for a row that has ended, and where."""

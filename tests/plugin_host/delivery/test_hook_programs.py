@@ -7,12 +7,14 @@ from math import inf
 import pytest
 from twisted.internet.defer import Deferred, gatherResults
 
+from serfd.base.process_groups import group_name
 from serfd.hooks import hookimpl, on_event
 from serfd.protocol.serf.query_values import QueryParams
 from serfd.system.subprocesses.process import ProcessResult
 from serfd.system.timer import Timer
 from serfd.testing import HookFailed, virtual_machine
 from serfd.testing.virtual_machine import VirtualMachine
+from tests.features.status.overview.waiting import Client
 from tests.plugin_host.dead_letters.operating import Operator, notes
 
 
@@ -253,3 +255,23 @@ def test_a_hanging_program_fails_a_users_test_instead_of_hanging_it(serf_cluster
     cluster.load(Job)
     with pytest.raises(HookFailed, match=r"sleep was ended after 0\.2 s"):
         cluster.user_event("deploy")
+
+
+@pytest.mark.parametrize(
+    ("group", "seconds", "result"),
+    [
+        (group_name(2**22 + 1), 100, "unfinished"),
+        (group_name(2**22 + 1), 3, "succeeded"),
+        (group_name(2**22 + 2), 100, "succeeded"),
+        (f"{2**22 + 1} 1 'another host'", 100, "succeeded"),
+    ],
+    ids=["the program", "one that soon ends", "another group", "another host"],
+)
+def test_only_a_program_that_holds_up_its_own_wait_is_told_so(start, group, seconds, result):
+    op = start(lambda agent: agent.run(["sleep", str(seconds)]))
+    wait = Client(op.cluster).wait("next", caller=group, timeout=600)
+    assert wait.result == result
+    assert wait.records[-1].get("Blocked") == (["job"] if result == "unfinished" else None)
+    assert (wait.seconds < 10) == (result == "unfinished" or seconds == 3)
+    op.wait(seconds)
+    assert op.done == ["next", "next"]

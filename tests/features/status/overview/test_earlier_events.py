@@ -7,9 +7,10 @@ import pytest
 
 from serfd.agent.host_link import NoHost
 from serfd.hooks import hookimpl
-from serfd.plugin_host import host
+from serfd.plugin_host.delivery import past_events
 from serfd.plugin_host.delivery.row import past_of
 from serfd.protocol.serf.recent_ring import RING_SIZE
+from serfd.testing import virtual_machine
 from tests.features.status.overview.jobs import ALL, hooks, start
 from tests.features.status.overview.waiting import Client
 from tests.plugin_host.dead_letters.operating import Operator
@@ -51,7 +52,7 @@ def test_a_lookup_hashes_other_results_only_if_they_have_its_name_and_only_once(
     lone.send(*map(str, range(50)), name=name)
     lone.send("v1")
     hashed = []
-    monkeypatch.setattr(host, "past_of", lambda row: hashed.append(row) or past_of(row))
+    monkeypatch.setattr(past_events, "past_of", lambda row: hashed.append(row) or past_of(row))
     assert client.look_up("deploy").result == "succeeded"
     assert 0 < len(hashed) < hashed_max
 
@@ -367,3 +368,72 @@ def test_results_do_not_count_after_a_table_has_stored_none(lone, client, switch
     lone.cluster.restart("n1")
     assert client.look_up("deploy", "v1").result != "succeeded"
     assert lone.begun == ["v1", "v2"]
+
+
+# The clock is set back.
+
+
+@pytest.fixture
+def step_back(monkeypatch):
+    """Returns a function that sets the clocks back by ten minutes."""
+    return lambda: monkeypatch.setattr(virtual_machine, "EPOCH", virtual_machine.EPOCH - 600)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("broken", ["", "v2", "v3"])
+def test_runs_keep_their_order_when_the_clock_is_set_back(
+    lone, client, step_back, broken, restarts
+):
+    lone.broken = {broken}
+    lone.send("v2", wait=5)
+    step_back()
+    lone.send("v3", wait=5)
+    if restarts:
+        lone.cluster.restart("n1")
+    older, newer = (client.look_up("deploy", version) for version in ("v2", "v3"))
+    assert (older.records[-1]["Newer"], newer.records[-1]["Newer"]) == (1, 0)
+    assert (older.superseded, newer.superseded) == ([] if broken == "v2" else ["n1"], [])
+
+
+@pytest.mark.parametrize("since", [0, 3600])
+def test_the_list_keeps_its_order_when_the_clock_is_set_back(lone, client, step_back, since):
+    lone.send("x", name="first")
+    step_back()
+    lone.send("x", name="second")
+    lone.cluster.restart("n1")
+    (command,) = client._agent.plugin_host.deliveries_commands("job")
+    rows = command.rows(is_brief=False, since=since)
+    assert [row.name for row in rows] == ["first", "second"]
+
+
+def test_another_plugin_s_dates_do_not_reorder_the_runs(lone, client, step_back):
+    lone.send("v2", wait=5)
+    step_back()
+    lone.cluster.load(Operator(lone.cluster, "other").plugin)
+    lone.send("v3", wait=5)
+    lone.cluster.restart("n1")
+    assert client.look_up("deploy", "v3").records[-1]["Newer"] == 0
+
+
+def test_a_result_does_not_expire_before_an_earlier_one(lone, client, monkeypatch):
+    monkeypatch.setattr("serfd.plugin_host.durable.result_rows.RESULT_AGE_MAX", 300)
+    lone.send("v2")
+    with monkeypatch.context() as patch:
+        patch.setattr(virtual_machine, "EPOCH", virtual_machine.EPOCH - 600)
+        lone.send("v3")
+    lone.cluster.restart("n1")
+    assert client.look_up("deploy", "v2").superseded == ["n1"]
+
+
+# The event has not ended.
+
+
+def test_a_lone_member_awaits_a_stored_event_after_a_restart(lone, client):
+    lone.stuck = {"v1"}
+    lone.send("v1", "v2")
+    lone.cluster.restart("n1")
+    assert not list(client._agent.event_intake.recent())
+    assert client.look_up("deploy", "v2", timeout=2).states == {"n1": "waiting"}
+    wait = client.begin("deploy", "v2", since=inf, timeout=1000)
+    lone.stuck.clear()
+    assert (wait.finish().result, wait.superseded) == ("succeeded", [])

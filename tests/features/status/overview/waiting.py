@@ -53,14 +53,20 @@ class Waiting:
         nodes=None,
         tags=None,
         since=None,
+        caller="",
+        resumes=None,
     ):
         async def wait():
             wire_name = envelope(name, nodes, tags)
-            sender = EventWait(
-                agent, StatusFeature.of(agent).event_survey, wire_name, plugin, is_admin=is_admin
-            )
-            if since is None:
+            survey = StatusFeature.of(agent).event_survey
+            sender = EventWait(agent, survey, wire_name, plugin, is_admin=is_admin, caller=caller)
+            if resumes:
+                event = sender.resume(*resumes.identity, resumes.seen)
+                self.identity, self.seen_before = resumes.identity, resumes.seen
+            elif since is None:
+                sent_at, counted = agent.wall_clock(), sender.member_count
                 event = await sender.send(payload.encode(), coalesce=coalesce)
+                self.identity = event.ltime, event.payload, sent_at, counted
             else:
                 event = await sender.find(payload and payload.encode(), since)
             await sender.follow(event, timeout, self.records.append)
@@ -70,6 +76,7 @@ class Waiting:
         self._cluster, self._timeout = cluster, timeout
         self.records = []
         self.seconds = None
+        self.seen_before = ""
         self.over = Deferred.fromCoroutine(wait())
 
     def finish(self):
@@ -79,6 +86,11 @@ class Waiting:
     @property
     def result(self):
         return self.records[-1]["Result"]
+
+    @property
+    def seen(self):
+        """What serfctl would hand to the next daemon."""
+        return [self.seen_before, *(it["Seen"] for it in self.records if "Seen" in it)][-1]
 
     @property
     def superseded(self):
