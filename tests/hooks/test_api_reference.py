@@ -124,7 +124,7 @@ def test_the_guide_teaches_only_what_the_main_reference_has():
 def test_the_entries_have_the_signatures_and_docstrings_of_the_code():
     main, advanced = entries(MAIN), entries(ADVANCED)
     assert serfd.hooks.Agent.member.__doc__ in main["Agent.member"]
-    assert "timeout: float | None=60.0" in main["Agent.run"]
+    assert "timeout: float | None=60," in main["Agent.run"]
     assert "on: Any='n1'" in main["SerfCluster.load"]
     assert {"Agent.ask_member", "Agent.watch", "Agent.ask_plugin"} <= advanced.keys()
     assert "- `holder: str`: The name of the member that holds" in advanced["Lease"]

@@ -78,6 +78,14 @@ def test_the_warning_outlasts_the_outage_until_another_page_succeeds(after_retur
     assert (site.after(), site.complaints()) == (["down n3"], [])
 
 
+def test_the_warning_of_an_untrue_page_outlasts_a_restart(after_return):
+    site = after_return
+    site.cluster.restart("n1")
+    assert (site.after(60), site.warnings()) == ([], ON_BOTH)
+    site.crash("n3")
+    assert (site.after(60), site.complaints()) == (["down n3"], [])
+
+
 def test_a_skip_of_an_untrue_page_ends_all_its_warnings_and_no_later_page(after_return):
     site = after_return
     site.change("skip", "n3", on="n1")
