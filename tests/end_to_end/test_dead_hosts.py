@@ -64,6 +64,7 @@ def test_a_dead_host_stays_in_sight_until_it_is_removed(agents, tmp_path, capsys
     assert "'dead': it has failed" in err
 
     assert serfctl("force-leave dead") == (0, "", "")
-    code, out, _ = serfctl("status -all -strict")
-    assert code == 0, out
+    assert not shows("status -all")
+    # n2 has missed acks while its only peer restarted, and its health score must fall again.
+    until("all is well", lambda: serfctl("status -all -strict")[0] == 0)
     assert not shows("members -status=failed")
