@@ -96,14 +96,21 @@ def start_with(agents, folder, name, code, tables):
     return agent
 
 
-def test_beside_the_last_release_a_dead_host_is_posted_and_paged_once(agents, receiver, tmp_path):
+@pytest.mark.parametrize("old", ["n1", "n2"])
+def test_beside_the_last_release_a_dead_host_is_posted_and_paged_once(
+    agents, receiver, tmp_path, old
+):
     table = {"plugin": "webhook", "url": f"http://{receiver.address}/", "once": True}
     tables = {
         "pages": table | {"events": ["problems"]},
         "events": table | {"events": ["member-failed"]},
     }
-    codes = {"n1": ROOT, "n2": last_release_in(tmp_path / "old"), "n3": ROOT, "n4": ROOT}
-    running = [start_with(agents, tmp_path, name, code, tables) for name, code in codes.items()]
+    codes = dict.fromkeys(["n1", "n2", "n3", "n4"], ROOT) | {old: last_release_in(tmp_path / "old")}
+    # The hosts that die do not report, since a reporter that dies just after a post repeats it.
+    running = [
+        start_with(agents, tmp_path, name, code, tables if name in ("n1", "n2") else {})
+        for name, code in codes.items()
+    ]
     for agent in running[1:]:
         agent.join(running[0])
     all_see_exactly(running, dict.fromkeys(codes, "alive"))

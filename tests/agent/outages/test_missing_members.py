@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from serfd.agent.outages.presence import RESTART_TIME
 from serfd.agent.outages.rules import GRACE
 from serfd.protocol.serf import missing
 from tests.agent.outages.conftest import SHOP_ON_N3, Follower
@@ -18,6 +19,7 @@ def test_a_rolling_restart_forgets_no_failed_member(shop, settings):
     shop = shop(**settings)
     shop.cluster.fail("n3")
     since = shop.agent("n1").member("n3").since
+    shop.cluster.run(RESTART_TIME)
     for name in OTHERS:
         shop.cluster.restart(name)
         assert shop.down(name) == SHOP_ON_N3
