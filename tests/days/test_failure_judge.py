@@ -15,9 +15,9 @@ DEPLOY = Shown("n1", TABLE, "user:deploy", 1, ("deploy",))
 HOOK_DEPLOY = Shown("n1", "my_hook", "user", 1, ("deploy",))
 
 
-def failed_deploy(table=TABLE, **options):
+def failed_deploy(table=TABLE, chosen=("n1",), **options):
     day = MadeUpDay(table, **options)
-    day.send(chosen=("n1", "n2"))
+    day.send(chosen=chosen)
     day.run(1, "fail")
     return day
 
@@ -40,7 +40,7 @@ def assert_is_quiet(day, shown):
 
 @pytest.mark.parametrize(("table", "shown"), [(TABLE, DEPLOY), ("my_hook", HOOK_DEPLOY)])
 def test_a_failure_outlasts_all_but_a_newer_success_of_its_name(table, shown):
-    day = failed_deploy(table)
+    day = failed_deploy(table, chosen=("n1", "n2"))
     day.run(1, host="n2")
     day.send("purge")
     day.run(2)
@@ -69,7 +69,7 @@ def test_a_retry_ends_only_its_own_failure():
 
 
 def test_with_once_the_success_of_any_member_ends_a_failure():
-    day = failed_deploy(once=True)
+    day = failed_deploy(chosen=("n1", "n2"), once=True)
     assert_warns(day, DEPLOY)
     day.run(1, host="n2")
     assert_is_quiet(day, DEPLOY)
@@ -89,10 +89,17 @@ def test_an_event_that_was_cut_off_or_has_not_run_is_a_failure():
     assert_warns(day, DEPLOY)
 
 
-def test_a_hook_that_ends_just_before_a_kill_may_be_one_failure_or_none():
+def test_an_event_that_a_hook_has_never_got_is_no_warning():
     day = MadeUpDay("my_hook")
     day.send()
-    day.run(1, seconds=9)
+    day.step("leave")
+    assert_is_quiet(day, HOOK_DEPLOY)
+
+
+def test_a_hook_that_fails_just_before_a_kill_may_be_one_failure_or_none():
+    day = MadeUpDay("my_hook")
+    day.send()
+    day.run(1, "fail", seconds=9)
     day.step("kill")
     assert broken_by(day) == broken_by(day, HOOK_DEPLOY) == set()
     two = Shown("n1", "my_hook", "user", 2, ("deploy",))
@@ -116,7 +123,7 @@ def test_each_view_must_have_what_the_status_has_and_no_more(kind, right):
 
 
 def test_an_order_must_reach_each_member_with_the_failure():
-    day = failed_deploy()
+    day = failed_deploy(chosen=("n1", "n2"))
     day.run(1, "fail", host="n2")
     expected = expected_failures(day.record)
     order = Order("skip", TABLE, "user:deploy", began=100)

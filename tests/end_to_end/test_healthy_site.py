@@ -228,7 +228,7 @@ def begin_the_work(site):
     site.send("backup", "backup", "index", "index", "audit", "deploy", "report")
     site.serfctl("n1", "event", "run", '{"job": "dump"}')
     site.serfctl("n1", "event", "news", "release 1.2")
-    assert "ready" in site.serfctl("n1", "query", "load")
+    until("n3 answers", lambda: "ready" in site.serfctl("n1", "query", "load"))
     site.wait_for("n1 backup begins", "n2 backup begins", "n1 dump begins", "n3 deploys")
     site.wait_for(*(f"{name} {deed}" for name in ROLES for deed in ("audits", "releases")))
 
