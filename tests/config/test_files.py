@@ -65,6 +65,7 @@ def test_a_key_is_located_in_each_file_that_sets_it_unless_they_are_huge(tmp_pat
         ("from_env.bind = 'SET'", "10.0.0.2"),
         ("from_env.bind = 'UNSET?'", "127.0.0.1:7946"),
         ("log_level = 'WARN'", "127.0.0.1:7946"),
+        ("bind = ''", "127.0.0.1:7946"),  # as from a template; it would mean all addresses
     ],
 )
 def test_the_examples_bind_counts_only_if_no_other_file_has_one(tmp_path, site, bind):
