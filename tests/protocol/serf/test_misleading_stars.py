@@ -17,6 +17,8 @@ from serfd.protocol.serf.misleading_stars import why_misleading
         (".*", ".+"),
         ("^[a-z*]*$", "^[a-z*]+$"),
         ("blue|.*", "blue|.+"),
+        (r"\d*", r"\d+"),
+        (r"1\.2*", r"1\.2.*"),
     ],
 )
 def test_the_error_has_a_pattern_that_is_accepted(pattern, meant):
