@@ -4,7 +4,7 @@ from serfd.agent.agent import Agent
 from serfd.agent.view.may_act import has_lost_several
 from serfd.base.unheard import ALONE, CUT_OFF
 from serfd.client.envelopes import PREFIX
-from serfd.events import Status, Trust
+from serfd.events import Trust
 from serfd.protocol.serf.choices import chosen_among
 
 
@@ -17,10 +17,12 @@ def why_unheard(agent: Agent, wire_name: str) -> str:
         return ""
     else:
         # After a restart, only the stored members show that this node has had a cluster.
-        failed = [it for it in agent.outages.missing_members() if it.status is Status.FAILED]
-        if not failed and situation.trust is not Trust.JOINING:
+        missing = agent.outages.missing_members()
+        if not missing and situation.trust is not Trust.JOINING:
             return ""
-        is_cut_off = len(failed) > 1 and not situation.is_restarted_survivor
+        # Those that went while others were in reach are no sign that this node is cut off.
+        doubted = [it for it in missing if not agent.outages.is_certainly_missing(it.name)]
+        is_cut_off = len(doubted) > 1
     if wire_name.startswith(PREFIX):
         members = (*agent.members(), *agent.outages.missing_members())
         if chosen_among(members, wire_name) == {agent.name}:

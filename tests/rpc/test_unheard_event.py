@@ -54,8 +54,21 @@ def test_a_restart_does_not_hide_that_the_others_are_missing(serf_cluster, tmp_p
     cluster = serf_cluster(size, state_dir=str(tmp_path))
     agent_of(cluster)  # starts its daemon, which stores the members
     cluster.run(10)
-    for name in cluster.names[1:]:
+    with cluster.partition("n1"):
+        cluster.restart("n1")
+        cluster.run(10)
+        assert why_unheard(agent_of(cluster), "deploy") == why
+
+
+def test_a_restarted_member_that_saw_the_others_die_one_by_one_is_only_alone(
+    serf_cluster, tmp_path
+):
+    cluster = serf_cluster(3, state_dir=str(tmp_path))
+    agent_of(cluster)
+    for name in ("n2", "n3"):
+        cluster.run(10)
         cluster.fail(name)
-    cluster.restart("n1")
     cluster.run(10)
-    assert why_unheard(agent_of(cluster), "deploy") == why
+    assert why_unheard(agent_of(cluster), "deploy") == ALONE
+    cluster.restart("n1")
+    assert why_unheard(agent_of(cluster), "deploy") == ALONE
