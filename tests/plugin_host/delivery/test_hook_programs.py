@@ -275,3 +275,28 @@ def test_only_a_program_that_holds_up_its_own_wait_is_told_so(start, group, seco
     assert (wait.seconds < 10) == (result == "unfinished" or seconds == 3)
     op.wait(seconds)
     assert op.done == ["next", "next"]
+
+
+def test_with_once_a_program_s_wait_ends_soon_too(serf_cluster, monkeypatch):
+    programs = Programs([])
+    monkeypatch.setattr(VirtualMachine, "run_program", lambda *it, **how: programs.run(*it, **how))
+    callers = []
+
+    class Job:
+        @on_event("deploy")
+        def deploy(self, agent):
+            callers.append(agent.name)
+            return agent.run(["sleep", "100"])
+
+        @on_event("next")
+        def following(self):
+            pass
+
+    cluster = serf_cluster(3)
+    cluster.load(Job, on=cluster.names, once=True)
+    op = Operator(cluster)
+    op.send("v1", wait=5)
+    wait = Client(cluster, callers[0]).wait("next", caller=group_name(2**22 + 1), timeout=600)
+    assert (wait.result, wait.records[-1]["Blocked"]) == ("unfinished", ["job"])
+    assert wait.seconds < 10
+    op.wait(100)
