@@ -4,9 +4,11 @@ import json
 import os
 import signal
 import time
+from math import inf
 
 import pytest
 
+from serfd.system.subprocesses.pid_file import PidFiles
 from tests.end_to_end.processes import agents, until, until_is
 from tests.interop.released_nodes import SERFCTL, serfctl
 
@@ -21,7 +23,7 @@ echo ended-$(cat $2/version) >> steps
 [ $1 = v2 ] || exit 7
 """
 PLUGIN = """
-import asyncio, os, pathlib, tempfile
+import asyncio, gc, os, pathlib, tempfile
 from serfd.hooks import on_event
 
 def note(*words):
@@ -42,6 +44,17 @@ async def deploy(agent, event):
 @on_event("serve")
 def serve(agent):
     agent.run(["sh", "-c", "touch serving; while [ -e hold ]; do sleep 0.1; done"], timeout=None)
+
+@on_event("guard")
+async def guard(agent):
+    line = "touch serving; while [ -e hold ]; do sleep 0.1; done"
+    agent.run(["sh", "-c", line], timeout=None, pid_file="own.pid")
+    while not os.path.exists("serving"):
+        await agent.sleep(0.05)
+
+@on_event("collect")
+def collect():
+    gc.collect()
 
 @on_event("learn")
 async def learn(agent):
@@ -132,6 +145,25 @@ def test_the_program_goes_on_with_its_files_and_the_next_deploy_waits(start, tmp
     (error,) = [error for payload, state, error in rows(agent) if state == "failed"]
     assert error.startswith("interrupted")
     assert error.endswith("its program has ended with exit status 7")
+
+
+def test_a_hook_that_is_left_in_the_daemon_does_not_roll_back_later(start, tmp_path):
+    agent = start(own_process=False)
+    serfctl(agent, "event -coalesce=false deploy v1")
+    until("v1 begins", (tmp_path / "steps").read_text)
+    reload(agent, tmp_path)
+    (tmp_path / "hold").unlink()
+    assert serfctl(agent, "event -wait collect").returncode == 0
+    (tmp_path / "hold").touch()
+    agent.signal(signal.SIGUSR2)
+    agent.exit_code()
+    assert (tmp_path / "notes").read_text() == ""
+
+
+def test_a_pid_file_has_the_limit_that_a_program_keeps_in_the_background(start, tmp_path):
+    agent = start(hook_timeout="60s")
+    assert serfctl(agent, "event -wait guard").returncode == 0
+    until_is("the deadline", lambda: PidFiles().last(str(tmp_path / "own.pid")).deadline, inf)
 
 
 def test_a_program_in_the_background_holds_up_no_event_after_a_kill(start, tmp_path):
