@@ -177,10 +177,11 @@ def test_a_program_in_the_background_holds_up_no_event_after_a_kill(start, tmp_p
 @pytest.mark.parametrize("config", [{}, {"state_dir": ""}, {"own_process": False}], ids=str)
 def test_the_hook_learns_what_it_would_of_a_child_of_its_own(start, tmp_path, config):
     agent = start(**config)
-    (script := tmp_path / "plugins.d/where.sh").write_text("#!/bin/sh\npwd")
+    folder = tmp_path / "plugins.d" if "own_process" in config else tmp_path  # the daemon's
+    (script := folder / "where.sh").write_text("#!/bin/sh\npwd")
     script.chmod(0o755)
     assert serfctl(agent, "event -wait learn").returncode == 0
-    expected = ["200000", "-9", "137", "True", "a", "b", "missing", "plugins.d"]
+    expected = ["200000", "-9", "137", "True", "a", "b", "missing", folder.name]
     assert (tmp_path / "notes").read_text().split() == expected
 
 
