@@ -2,7 +2,7 @@
 
 import asyncio
 from abc import ABCMeta
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import Context
 from functools import partial
 from typing import Any
@@ -114,11 +114,28 @@ class Steps(Coroutine[Any, Any, Any]):
         return next(self.wait.__await__(), None)
 
 
+class TaskResult(Deferred[Any]):
+    """The outcome of a task that serfd has started."""
+
+    task: asyncio.Task[Any] | None = None
+
+
+def _tasks_behind(deferred: Deferred[Any]) -> Iterator[asyncio.Task[Any]]:
+    """Yield the tasks whose outcomes a Deferred stands for, also through `gatherResults`."""
+    if isinstance(deferred, TaskResult) and deferred.task is not None:
+        yield deferred.task
+    for part in getattr(deferred, "_deferredList", ()):
+        yield from _tasks_behind(part)
+
+
 class _Wait(asyncio.Future[Any]):
     """A future for a Deferred. Its result is that of the Deferred, even if that is a Failure."""
 
     def __init__(self, deferred: Deferred[Any], loop: Guest) -> None:
         super().__init__(loop=loop)
+        # asyncio's call graph, which tells `EventCall` whom a hook awaits, would end at a Deferred.
+        for task in _tasks_behind(deferred):
+            asyncio.future_add_to_awaited_by(task, self)
         self.deferred = deferred.addBoth(self._fired, loop)
 
     def cancel(self, msg: Any = None) -> bool:

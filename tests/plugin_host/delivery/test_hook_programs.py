@@ -121,7 +121,20 @@ async def by_twisted(agent):
     await gatherResults([sleep(agent), sleep(agent, 100)])
 
 
+async def as_task(agent):
+    await agent.as_task(directly(agent))
+
+
+async def as_gathered_tasks(agent):
+    await gatherResults([agent.as_task(directly(agent)), agent.as_task(in_steps(agent))])
+
+
+def by_callbacks(agent):
+    return sleep(agent, 100).addCallback(lambda _: sleep(agent, 200))
+
+
 WAYS = directly, in_steps, later, gathered, in_a_group, in_a_task, as_completed, by_twisted, sleep
+WAYS += as_task, as_gathered_tasks, by_callbacks
 
 
 @pytest.mark.parametrize("work", WAYS)
@@ -166,13 +179,21 @@ def test_only_the_time_outside_programs_counts(start):
     assert op.states() == {"v1": "failed", "n": "handled"}
 
 
-@pytest.mark.parametrize("is_in_task", [True, False])
-def test_a_program_in_the_background_does_not_suspend_a_hung_hooks_limit(start, is_in_task):
-    async def serve(agent):
-        await sleep(agent, timeout=None)
+async def serve(agent):
+    await sleep(agent, timeout=None)
 
+
+@pytest.mark.parametrize(
+    "begin",
+    [
+        lambda agent: asyncio.create_task(serve(agent)),
+        lambda agent: agent.as_task(serve(agent)).addErrback(print),
+        lambda agent: sleep(agent, timeout=None),
+    ],
+)
+def test_a_program_in_the_background_does_not_suspend_a_hung_hooks_limit(start, begin):
     async def work(agent):
-        _kept = asyncio.create_task(serve(agent)) if is_in_task else sleep(agent, timeout=None)
+        _kept = begin(agent)
         await asyncio.Event().wait()
 
     op = start(work)
