@@ -26,7 +26,7 @@ def killed_in_a_backlog(op, at, before_restart=lambda: None):
     return [what for what, state in op.states().items() if state == "failed"]
 
 
-@pytest.mark.parametrize("at", ["1", "41", "45", "56"])
+@pytest.mark.parametrize("at", ["1", "2", "41", "45", "56"])
 def test_the_events_behind_it_run_and_none_runs_twice(operate, at):
     op = operate()
     assert killed_in_a_backlog(op, at) == [at]

@@ -1,9 +1,11 @@
-"""A durable plugin whose disk is slow or hangs."""
+"""A plugin whose disk is slow or hangs."""
 
 import pytest
 
 from serfd.config.durations import Seconds
+from serfd.plugin_host.child.position import FILE
 from serfd.plugin_host.durable.journal import SqliteJournal
+from serfd.plugin_host.durable.store import HURRY
 from serfd.plugin_host.host import PluginHost
 from serfd.system.storage.disk_deadline import WRITE_TIME_MAX
 from tests.plugin_host.durable.journals import QUICK, SlowDisk, kept_in
@@ -18,14 +20,19 @@ def disk():
 
 
 @pytest.fixture
-def host(agent, clock, plugins, tmp_path, disk):
+def table():
+    return {"durable": True}
+
+
+@pytest.fixture
+def host(agent, clock, plugins, tmp_path, disk, table):
     def journal(plugin):
         return SqliteJournal(tmp_path / "mailbox.sqlite", clock, disk.in_thread)
 
     host = PluginHost(agent, clock, hook_timeout=Seconds(30), journal=journal)
     plugins.state_dir = str(tmp_path)
     plugins.write("a", QUICK)
-    start(host, plugins, a={"durable": True})
+    start(host, plugins, a=table)
     for name in "e1", "e2":
         agent.user_event_happens(name)
     return host
@@ -50,3 +57,16 @@ def test_events_are_handled_while_the_disk_hangs_and_a_stop_waits_for_it(
     assert stopped == []
     disk.catch_up()
     assert (stopped, kept_in(tmp_path / "mailbox.sqlite")) == ([None], [])
+
+
+@pytest.mark.parametrize("table", [{}])
+def test_a_backlog_does_not_touch_a_disk_that_hangs(host, agent, clock, tmp_path):
+    (tmp_path / "a").mkdir(exist_ok=True)
+    names = [f"e{number}" for number in range(1, 2 * HURRY)]
+    for name in names[2:]:
+        agent.user_event_happens(name)
+    for _ in names:
+        turns(clock)
+        clock.advance(WRITE_TIME_MAX)
+    assert agent.seen == names
+    assert not (tmp_path / "a" / FILE).exists()
