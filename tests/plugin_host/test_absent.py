@@ -197,3 +197,12 @@ def test_a_removed_plugins_folder_can_be_deleted(site_with, tmp_path):
     site.wait(300)
     site.restart()
     assert (site.warnings(), (tmp_path / "state/bills").exists()) == ([], False)
+
+
+def test_a_backup_of_a_plugins_folder_is_no_removed_plugin(site_with, tmp_path):
+    site = site_with()
+    site.send("bad")
+    site.cluster.fail("n1")
+    shutil.copytree(tmp_path / "state/bills", tmp_path / "state/bills.bak")
+    site.restart()
+    assert site.warnings() == ["bills user:deploy"]
