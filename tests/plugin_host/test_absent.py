@@ -206,3 +206,18 @@ def test_a_backup_of_a_plugins_folder_is_no_removed_plugin(site_with, tmp_path):
     shutil.copytree(tmp_path / "state/bills", tmp_path / "state/bills.bak")
     site.restart()
     assert site.warnings() == ["bills user:deploy"]
+
+
+def test_a_warnings_filter_takes_no_event_that_is_only_in_a_note(site_with):
+    for_all_events = BILLS.replace('@on_event("deploy")\ndef deploy', "@hookimpl\ndef user_event")
+    site = site_with(for_all_events)
+    site.send("bad")
+    site.file.write_text(BROKEN)
+    site.restart()
+    site.send("cache", name="purge")
+    site.file.write_text(for_all_events)
+    site.reload()
+    assert site.warnings() == ["bills user"]
+    (command,) = site.cluster._agent_of("n1").plugin_host.deliveries_commands("bills")
+    site.cluster._wait.coroutine(command.change("skip", "user", "", force=False))
+    assert site.unfinished() == {"bad": "skipped", "cache": "failed"}
