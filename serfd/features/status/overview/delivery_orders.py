@@ -28,7 +28,7 @@ PAUSES_MAX = 11
 
 _WHY_UNANSWERED = {
     OutcomeState.DOWN: "out of service; run the command again when it is back",
-    OutcomeState.OLDER: "runs an older serfd; run the command there, without -all",
+    OutcomeState.OLDER: "runs an older serfd; run the command there with an id, and without -all",
     OutcomeState.SILENT: "has not confirmed it; see serfctl deliveries -all",
 }
 
@@ -66,7 +66,7 @@ class DeliveryOrders:
     ) -> dict[str, object]:
         """Have all members retry or skip a plugin's failed events; return the reply for RPC.
 
-        Raises CommandError if all members have answered, and none has what the order names.
+        Raises CommandError if no member is seen to have what the order names, and none is silent.
         """
         token = self._agent.random.getrandbits(63)
         order = _Order(0, 0, token, action, plugin, wanted, force, cut(by))
@@ -81,16 +81,17 @@ class DeliveryOrders:
                 unanswered[name] = OutcomeState.SILENT
             elif answer is NoAnswer.ABSENT:  # Serf answers otherwise, and has no failed events
                 unanswered[name] = OutcomeState.OLDER
-        if not unanswered:
-            _refuse_if_unknown(order, list(results.values()))
-        notes = [f"{name}: {note}" for name, it in results.items() for note in it.notes]
+        absences = []
         for state, why in _WHY_UNANSWERED.items():
             if names := [name for name in unanswered if unanswered[name] is state]:
-                notes.append(f"{some_names(names)}: {why}")
+                absences.append(f"{some_names(names)}: {why}")
+        if OutcomeState.SILENT not in unanswered.values():  # such a member may have obeyed
+            _refuse_if_unknown(order, list(results.values()), absences)
+        notes = [f"{name}: {note}" for name, it in results.items() for note in it.notes]
         return {
             "Done": {name: it.done for name, it in results.items() if it.done},
             "Refused": {name: it.refused for name, it in results.items() if it.refused},
-            "Notes": notes,
+            "Notes": notes + absences,
             "Warnings": [f"{name}: {why}" for name, it in results.items() for why in it.warnings],
             "Unanswered": to_builtins(unanswered),
         }
@@ -136,9 +137,13 @@ def _still_storing(answers: dict[str, _Result | NoAnswer]) -> list[str]:
     return [name for name, it in answers.items() if isinstance(it, _Result) and not it.is_final]
 
 
-def _refuse_if_unknown(order: _Order, results: list[_Result]) -> None:
+def _refuse_if_unknown(order: _Order, results: list[_Result], absences: list[str]) -> None:
     if not any(result.has_plugin for result in results):
-        raise CommandError(f"no member has a plugin named {shown(order.plugin)}")
-    if order.wanted != "all" and not any(result.done or result.refused for result in results):
-        what = f"the failed event {shown(order.wanted)} for the plugin {shown(order.plugin)}"
-        raise CommandError(f"no member has {what}; see serfctl deliveries -all")
+        what = f"a plugin named {shown(order.plugin)}"
+    elif order.wanted != "all" and not any(result.done or result.refused for result in results):
+        event = f"the failed event {shown(order.wanted)} for the plugin {shown(order.plugin)}"
+        what = f"{event}; see serfctl deliveries -all"
+    else:
+        return
+    nobody = "no member that has answered" if absences else "no member"
+    raise CommandError(". ".join([f"{nobody} has {what}", *absences]))

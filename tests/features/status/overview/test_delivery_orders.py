@@ -115,3 +115,15 @@ def test_a_mistyped_order_is_refused(op, wanted, plugin, why):
     with pytest.raises(CommandError, match=why):
         order(op, "skip", wanted, plugin)
     assert warned(op) == list(MEMBERS)
+
+
+@pytest.mark.parametrize(
+    ("wanted", "plugin", "lacked"),
+    [("all", "jbo", "a plugin named 'jbo'"), ("user:deplyo", "job", "the failed event")],
+    ids=["plugin", "filter"],
+)
+def test_a_mistyped_order_is_refused_while_a_member_is_down(op, wanted, plugin, lacked):
+    op.cluster.fail("n2")
+    why = f"no member that has answered has {lacked}.*n2: out of service"
+    with pytest.raises(CommandError, match=why):
+        order(op, "skip", wanted, plugin)
