@@ -6,9 +6,17 @@ from twisted.internet.task import deferLater
 from serfd.hooks import PASSING_TIME, RetryLater, hookimpl, on_event
 from serfd.plugin_host.dead_letters.delivery_view import UNQUEUED_AGE_MAX
 from serfd.plugin_host.delivery import table
+from serfd.plugin_host.once.outcomes import SharedOutcomes
 from serfd.rpc.server import commands_of
 from serfd.testing.virtual_machine import VirtualMachine
-from tests.plugin_host.dead_letters.operating import MEMBERS, Operator, failed, told, warned
+from tests.plugin_host.dead_letters.operating import (
+    MEMBERS,
+    Operator,
+    fail_everywhere,
+    failed,
+    told,
+    warned,
+)
 from tests.plugins.script.script_host import result
 from tests.plugins.webhook.receivers import receiver  # noqa: F401 - a fixture
 
@@ -376,3 +384,18 @@ def test_a_plugin_that_is_failing_for_members_has_an_error(site, resync_members)
     site.wait(30)
     assert site.cluster.stats("job").state == "failing"
     assert [problem.severity for problem in site.cluster.problems()] == ["error"]
+
+
+def test_reading_the_problems_looks_up_no_receipts_for_a_backlog(operate, monkeypatch):
+    """The problem feed reads them each second."""
+    op = operate(once=True, hook_timeout="5m")
+    fail_everywhere(op, "v0")
+    op.slow = {"b0"}
+    op.send(*(f"b{number}" for number in range(20)), name="backup", wait=0.1)
+    looked_up = set()
+    of = SharedOutcomes.of
+    with monkeypatch.context() as patch:
+        patch.setattr(SharedOutcomes, "of", lambda self, it: looked_up.add(it) or of(self, it))
+        subjects = [problem.subject for problem in op.cluster._agent_of("n1").problems()]
+    op.slow.clear()
+    assert (subjects, {event.name for event in looked_up}) == (["job user"], {"deploy"})
