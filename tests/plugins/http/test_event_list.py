@@ -154,3 +154,12 @@ def test_a_members_next_answer_replaces_its_failure(cluster):
     assert outcome(cluster, event["id"])["result"] == "succeeded"
     cluster.leave("n2")
     assert outcome(cluster, event["id"], seconds=30)["result"] == "unknown"
+
+
+def test_an_event_for_other_members_stays_one_after_a_restart(cluster):
+    cluster.user_event("deploy", "v1", nodes=["n2"])
+    cluster.run(10)
+    cluster.restart("n1")
+    cluster.run(10)
+    (event,) = listed(cluster)
+    assert (event["states"], event.get("is_for_others")) == ({}, True)

@@ -14,6 +14,7 @@ from serfd.agent.event_outcomes import EventTrace
 from serfd.agent.event_outcomes import OutcomeState as State
 from serfd.events import UserEvent
 from serfd.features.status.overview.event_search import KnownEvent
+from serfd.protocol.serf.choices import chosen_among
 from serfd.protocol.serf.user_events import event_digest
 
 _NO_HANDLER = (State.NONE, State.IGNORED)
@@ -92,7 +93,10 @@ def _from_ring(agent: Agent, event: UserEvent) -> ListedEvent:
     intake = agent.event_intake
     digest = event_digest(event)
     known = KnownEvent(event.ltime, event.name, event.envelope, digest, event.payload)
-    listed = ListedEvent(known, event.payload, is_for_others=intake.was_chosen(digest) is False)
+    is_chosen = intake.was_chosen(digest)
+    if is_chosen is None:  # as after a restart; `serfctl outcome` then goes by the present tags too
+        is_chosen = bool(chosen_among([agent.me], event.envelope))
+    listed = ListedEvent(known, event.payload, is_for_others=not is_chosen)
     age = agent.reactor.seconds() - intake.receiver.handled.delivered_at(digest)
     if intake.receiver.holds(digest):
         age = 0.0
@@ -103,6 +107,7 @@ def _from_ring(agent: Agent, event: UserEvent) -> ListedEvent:
 
 
 def _take(listed: ListedEvent, trace: EventTrace) -> None:
+    listed.is_for_others = False  # whatever this member's tags have become since
     if type(trace.event) is UserEvent:
         listed.payload = trace.event.payload
     if trace.state in _NO_HANDLER:
