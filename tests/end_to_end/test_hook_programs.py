@@ -147,6 +147,22 @@ def test_the_program_goes_on_with_its_files_and_the_next_deploy_waits(start, tmp
     assert error.endswith("its program has ended with exit status 7")
 
 
+@pytest.mark.parametrize("fault", [kill, crash])
+def test_a_program_that_fails_after_a_hook_for_all_events_is_a_warning(start, tmp_path, fault):
+    source = PLUGIN.replace(
+        'on_event("deploy")\nasync def deploy', "hookimpl\nasync def user_event"
+    )
+    agent = start(source.replace("import on_event", "import hookimpl, on_event"))
+    serfctl(agent, "event -coalesce=false deploy v1")
+    until("v1 begins", (tmp_path / "steps").read_text)
+    fault(agent, tmp_path)
+    (tmp_path / "hold").unlink()
+    until("it has ended", lambda: rows(agent)[0][2].endswith("exit status 7"))
+    (tmp_path / "hold").touch()
+    lines = serfctl(agent, "status").stdout.splitlines()
+    assert {line.split()[0] for line in lines if "failed event" in line} == {"Warning:"}
+
+
 def test_a_hook_that_is_left_in_the_daemon_does_not_roll_back_later(start, tmp_path):
     agent = start(own_process=False)
     serfctl(agent, "event -coalesce=false deploy v1")
