@@ -16,7 +16,7 @@ from pathlib import Path
 from urllib.request import ProxyHandler, Request, build_opener
 
 from tests.days.handlers import TIMEOUT, alerts, receiver
-from tests.days.handlers.drop_in import drop_in_source
+from tests.days.handlers.drop_in import drop_in_source, program_hook_source
 from tests.days.plan import HOOK_TABLES, PAGER
 from tests.days.record import ALARMS_FILE
 
@@ -152,7 +152,10 @@ class Hosts:
             for key, value in (self._table_settings(table, timeout) | options).items():
                 settings[f"plugins.{table}.{key}"] = value
             if table in HOOK_TABLES:
-                (drop_ins / f"{table}.py").write_text(drop_in_source(table, options, revision))
+                source = drop_in_source(table, options, revision)
+                if self._plan.has_programs:
+                    source = program_hook_source(table, SCRIPT.name, revision)
+                (drop_ins / f"{table}.py").write_text(source)
         lines = [f"{key} = {json.dumps(value)}\n" for key, value in settings.items()]
         (folder / "serfd.toml").write_text("".join(lines))
 

@@ -112,13 +112,18 @@ class Plan:
     agenda: list[Event | Step | Pause]
     evening: list[Event | Step | Pause]
     """What follows the first quiet moment. It begins with an order."""
+    has_programs: bool
+    """Whether the hooks leave their work to a program, which they await."""
 
     @property
     def hosts(self):
         return list(self.roles)
 
     def __str__(self):
-        return f"{len(self.hosts)} host(s), {self.tables}:"
+        programs = ", with programs" * (
+            self.has_programs and bool(self.tables.keys() & HOOK_TABLES)
+        )
+        return f"{len(self.hosts)} host(s), {self.tables}{programs}:"
 
 
 def draw_plan(seed):
@@ -136,6 +141,7 @@ def draw_plan(seed):
         first_members=first_members,
         agenda=list(agenda.draw()),
         evening=list(agenda.draw_evening()),
+        has_programs=rng.random() < 0.6,
     )
 
 

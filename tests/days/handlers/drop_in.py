@@ -1,4 +1,7 @@
-"""The source of the Python plugins: `my_hook` is a plain function, and `my_coro` a coroutine."""
+"""The source of the Python plugins: `my_hook` is a plain function, and `my_coro` a coroutine.
+
+On a day with programs, both await the scripts' handler instead.
+"""
 
 import inspect
 
@@ -24,6 +27,21 @@ from serfd.hooks import RetryLater, hookimpl
 
 # revision {revision}
 """
+PROGRAM_HOOK = """
+from serfd.hooks import hookimpl
+
+
+@hookimpl
+async def user_event(agent, event):
+    command = ["sh", {script!r}, {table!r}, "1"]
+    await agent.run(command, stdin=event.payload, env={{"SERF_SELF_NAME": agent.name}}, check=True)
+
+# revision {revision}
+"""
+
+
+def program_hook_source(table, script, revision):
+    return PROGRAM_HOOK.format(table=table, script=script, revision=revision)
 
 
 def drop_in_source(table, options, revision):

@@ -1,4 +1,4 @@
-# The script of `my_script` and `my_pair`: sh handler.sh TABLE PART, with the payload on stdin.
+# The script of `my_script` and `my_pair`, and the hooks' program: sh handler.sh TABLE PART, with the payload on stdin.
 table=$1
 part=$2
 read -r number act times where
