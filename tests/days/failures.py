@@ -1,7 +1,7 @@
 """Works out from the record alone which failed events nothing has replaced.
 
-The record cannot decide every case. If a kill closely follows a hook's failure, the daemon may not
-have stored it. Such an event is *doubtful*: serfd may warn of it or not.
+The record cannot decide every case. A hook that a kill follows closely has done its work, but its
+daemon may not have stored that. Such an event is *doubtful*: serfd may warn of it or not.
 """
 
 from collections import defaultdict
@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from math import inf
 
-from tests.days.handlers import LAG, TIMEOUT
+from tests.days.handlers import LAG
 from tests.days.plan import CUTS, HOOK_TABLES, Event
 
 GRACEFUL_LAG = 0.5
@@ -75,31 +75,21 @@ class _Place:
 
     def _has_failed(self, event):
         record = self._record
-        bad_runs = [
-            run
-            for run in self._runs(event)
-            if run.host == self._host and not run.is_ok and run.act != "later"
-        ]
-        is_hook = self._table in HOOK_TABLES
         if record.has_succeeded(self._host, self._table, event):
-            # A hook's call that passes for interrupted is only a note.
-            return Answer.NO if is_hook and not bad_runs else self._has_succeeded(event).opposite
-        if bad_runs:
-            return max(map(self._was_seen_failing, bad_runs)) if is_hook else Answer.YES
+            return self._has_succeeded(event).opposite
+        own_runs = [run for run in self._runs(event) if run.host == self._host]
+        if any(not run.is_ok and run.act != "later" for run in own_runs):
+            return Answer.YES
         if self._host not in event.owed:
             return Answer.NO
-        # The event has not run here. That is only a note for a hook, which names no event. With
-        # `once`, this member may have left it to another.
+        # The event has not run here. With `once`, this member may have left it to another. For a
+        # hook, it is a warning if serfd had begun the call, and otherwise only a note.
         if record.has_once(self._table):
             return Answer.DOUBTFUL
-        return Answer.NO if is_hook else Answer.YES
-
-    def _was_seen_failing(self, run):
-        """A call that is cut off is only a note for a hook, but it may have failed just before."""
-        cuts = ["kill"] if run.has_ended else CUTS
-        until = (run.ended if run.has_ended else run.began + TIMEOUT) + LAG
-        is_cut = self._record.has_step(cuts, [run.host], since=run.began, until=until)
-        return Answer.DOUBTFUL if is_cut else Answer.YES
+        if self._table not in HOOK_TABLES:
+            return Answer.YES
+        is_killed = record.has_step(["kill"], [self._host], since=record.sent_at[event.number])
+        return Answer.DOUBTFUL if is_killed else Answer.NO
 
     def _has_succeeded(self, event):
         """Whether the event has succeeded, and serfd must know that."""

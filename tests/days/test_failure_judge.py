@@ -96,10 +96,10 @@ def test_an_event_that_a_hook_has_never_got_is_no_warning():
     assert_is_quiet(day, HOOK_DEPLOY)
 
 
-def test_a_hook_that_fails_just_before_a_kill_may_be_one_failure_or_none():
+def test_a_hook_that_ends_just_before_a_kill_may_be_one_failure_or_none():
     day = MadeUpDay("my_hook")
     day.send()
-    day.run(1, "fail", seconds=9)
+    day.run(1, seconds=9)
     day.step("kill")
     assert broken_by(day) == broken_by(day, HOOK_DEPLOY) == set()
     two = Shown("n1", "my_hook", "user", 2, ("deploy",))
