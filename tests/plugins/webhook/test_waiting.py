@@ -261,3 +261,12 @@ def test_without_in_order_members_post_side_by_side_to_a_slow_receiver(start, re
     for text in texts:
         cluster.simulation.user_event("n1", "deploy", text.encode(), coalesce=False)
     assert sorted(told(cluster, receiver, 24)) == texts
+
+
+def test_with_once_a_post_that_is_never_answered_is_given_up_after_ten_minutes(start, receiver):
+    cluster = start(3, ["member-update"], once=True)
+    delay_answers(agent_of(cluster), 15)
+    with cluster.errors_allowed():
+        cluster.update_tags("n3", role="db")
+        cluster.run(720)
+    assert Operator(cluster, "webhook").states()["member-update"] == "failed"
