@@ -270,3 +270,41 @@ def test_with_once_a_post_that_is_never_answered_is_given_up_after_ten_minutes(s
         cluster.update_tags("n3", role="db")
         cluster.run(720)
     assert Operator(cluster, "webhook").states()["member-update"] == "failed"
+
+
+@pytest.mark.parametrize("on", [["n1"], ["n1", "n2"]])
+def test_with_once_a_stored_failure_is_not_the_last_word_about_a_member_that_is_back(
+    start, receiver, on
+):
+    cluster = start(3, ["member-failed", "member-join"], on=on, once=True)
+    receiver.unplug()
+    with cluster.errors_allowed():
+        cluster.fail("n3")
+        for name in on:
+            cluster.stop(name)
+        for name in ("n3", *on):
+            cluster.restart(name)
+    receiver.plug_in()
+    about_n3 = [post.split()[0] for post in told(cluster, receiver) if "n3" in post]
+    assert (about_n3[0], about_n3[-1]) == ("member-failed", "member-join")
+
+
+def test_with_once_a_stored_change_is_not_the_last_word_about_an_instance_that_is_back(
+    start, receiver
+):
+    cluster = start(3, ["service-changed"], once=True)
+    cluster.set_service("n2", "shop", port=80)
+    cluster.set_service("n3", "mail", port=25)
+    cluster.run(5)
+    receiver.posts()
+    receiver.unplug()
+    with cluster.errors_allowed():
+        cluster.set_service("n2", "shop", "critical", port=80)
+        cluster.run(5)
+        cluster.stop("n1")
+        cluster.set_service("n2", "shop", port=80)
+        cluster.restart("n1")
+    receiver.plug_in()
+    cluster.run(90)
+    changes = [(it["id"], it["after"]) for post in receiver.posts() for it in post["changes"]]
+    assert changes == [("shop", "critical"), ("shop", "passing")]
