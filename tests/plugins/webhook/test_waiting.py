@@ -308,3 +308,18 @@ def test_with_once_a_stored_change_is_not_the_last_word_about_an_instance_that_i
     cluster.run(90)
     changes = [(it["id"], it["after"]) for post in receiver.posts() for it in post["changes"]]
     assert changes == [("shop", "critical"), ("shop", "passing")]
+
+
+@with_and_without_once
+def test_a_member_that_was_cut_off_between_two_attempts_posts_no_false_failures(
+    start, receiver, once
+):
+    cluster = start(4, ["member-failed", "member-update"], once=once)
+    refuse_all(receiver)
+    receiver.refusal = (503, {"Retry-After": "120"})
+    cluster.update_tags("n2", role="db")
+    cluster.run(5)
+    with cluster.partition("n1"):
+        cluster.run(20)
+    accept_all(receiver)
+    assert told(cluster, receiver, 180) == ["member-update n2"]
