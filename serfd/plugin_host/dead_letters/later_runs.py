@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.events import UserEvent
 from serfd.plugin_host.dead_letters.delivery_view import DeliveryView, ending_of
-from serfd.plugin_host.delivery.row import Row, has_digest, name_of, past_of
+from serfd.plugin_host.delivery.row import Row, has_digest, id_of, name_of, past_of
 
 
 def has_run_since(view: DeliveryView, digest: bytes) -> bool | None:
@@ -27,13 +27,26 @@ def has_run_since(view: DeliveryView, digest: bytes) -> bool | None:
     earlier = [row for row in results[: places[-1]] if name_of(row.event) == name]
     later = [row for row in results[places[-1] + 1 :] if name_of(row.event) == name]
     # With `once`, another member's success is no attempt of this one.
-    if any(row.attempts or _is_handled(view, row) for row in later):
+    if any(_is_handled(view, row) or _has_new_attempt(row, earlier) for row in later):
         return True
     begun = (entry.row for entry in view.entries if entry.is_running or entry.row.attempts)
     if any(name_of(row.event) == name for row in begun):
         return True
     # Only its date can place a failure that has no result, as if that has expired.
     return any(row.ended_at >= success.ended_at for row in _failures(view, name, besides=earlier))
+
+
+def _has_new_attempt(result: Row, earlier: Sequence[Row]) -> bool:
+    """Return whether a result stands for a call that the `earlier` results do not have.
+
+    v1 fails, v2 succeeds, and then v1 is skipped or replaced. That last result is no run.
+    """
+    if result.state not in (OutcomeState.SKIPPED, OutcomeState.REPLACED):
+        return result.attempts > 0
+    failures = (row for row in earlier if row.state is OutcomeState.FAILED)
+    own_id = id_of(result.event)
+    counted = (row.attempts for row in failures if id_of(row.event) == own_id)
+    return result.attempts > max(counted, default=0)
 
 
 def _is_handled(view: DeliveryView, row: Row) -> bool:

@@ -208,6 +208,40 @@ def test_a_failure_supersedes_only_what_ran_before_it_and_a_skip_does_not_undo_t
     assert client.look_up("deploy", "v2").superseded == ["n1"]
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("is_retried", [False, True])
+def test_the_skip_of_an_earlier_failure_is_no_run(lone, client, is_retried, restarts):
+    lone.broken = {"v1"}
+    lone.send("v1", "v2", wait=5)
+    if is_retried:
+        lone.retry("v1", force=True)
+    lone.skip("v1")
+    if restarts:
+        lone.cluster.restart("n1")
+    assert client.look_up("deploy", "v1").states == {"n1": "skipped"}
+    assert client.look_up("deploy", "v2").superseded == (["n1"] if is_retried else [])
+
+
+def test_a_run_supersedes_although_it_was_skipped_and_then_killed(lone, client):
+    lone.slow = {"v3"}
+    lone.send("v2", "v3")
+    lone.skip("v3")
+    lone.cluster.simulation.kill("n1")
+    lone.cluster._hosts.node("n1").end()
+    lone.cluster.restart("n1")
+    assert client.look_up("deploy", "v2").superseded == ["n1"]
+
+
+def test_a_failure_that_a_success_replaces_does_not_supersede_that(start, hooks):
+    client = start(once=True)
+    hooks.broken = set(ALL)
+    assert client.wait("deploy", "v1", coalesce=True).result == "failed"
+    hooks.broken = set()
+    client.wait("deploy", "v2", coalesce=True)
+    client.pass_time(60)
+    assert client.look_up("deploy", "v2").superseded == []
+
+
 def test_an_event_that_waits_or_was_skipped_supersedes_nothing(lone, client):
     lone.send("v2")
     lone.slow = {"backup"}
