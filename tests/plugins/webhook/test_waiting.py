@@ -108,6 +108,21 @@ def test_a_change_that_has_waited_for_a_day_is_listed(start, receiver, once, mon
     assert states == {"member-failed": "failed", "member-leave": "failed"}
 
 
+@with_and_without_once
+def test_a_written_hook_timeout_lets_a_post_wait_for_over_a_day(start, receiver, once, monkeypatch):
+    cluster = start(3, ["member-failed", "member-leave"], once=once, hook_timeout="72h")
+    receiver.unplug()
+    cluster.simulation.kill("n3")
+    cluster.run(30)
+    cluster.simulation.leave("n2")
+    cluster.run(10)
+    agent = agent_of(cluster)
+    clock = agent.wall_clock
+    monkeypatch.setattr(agent, "wall_clock", lambda: clock() + 86_400)
+    receiver.plug_in()
+    assert told(cluster, receiver) == ["member-failed n3", "member-leave n2"]
+
+
 @pytest.mark.parametrize("status", [502, 503])
 def test_posts_of_all_kinds_arrive_once_and_in_order_across_a_restart(start, receiver, status):
     cluster = start(4, ["user", "member-failed", "member-leave"])
