@@ -150,9 +150,11 @@ class Directory:
 def member_named(agent: Agent, name: str) -> Member:
     """Return a member. Raises Refused."""
     member = agent.member(name)
-    if member is None:
-        raise Refused(404, f"there is no member {name!r}")
-    return member
+    if member is not None:
+        return member
+    if any(missing.name == name for missing in agent.missing_members()):
+        raise Refused(404, f"{name!r} is missing, and no longer listed", hint="see /v1/cluster")
+    raise Refused(404, f"there is no member {name!r}")
 
 
 def selection(call: Call, *, status: str = "", exclude: Iterable[str] = ()) -> Selection:

@@ -28,7 +28,7 @@ from serfd.base.errors import CommandError, UnavailableError
 from serfd.base.problems import Diagnosis, NodeProblem
 from serfd.base.text import shown
 from serfd.config.settings import GossipConfig
-from serfd.events import Status, Trust
+from serfd.events import Member, Status, Trust
 from serfd.features.services.registry import Registry
 from serfd.features.status.doctor.findings import Here, findings, unaccepted_address, untested
 from serfd.features.status.doctor.listening import checked_at_loopback, try_announced_address
@@ -115,7 +115,7 @@ class Doctor(Struct, eq=False):
 
         `progress` is called with a line of text as each test begins. Raises CommandError.
         """
-        if member and self._agent.member(member) is None:
+        if member and self._find(member) is None:
             raise CommandError(f"there is no member {shown(member)}")
         if self._running >= RUNNING_MAX:
             raise CommandError(f"{RUNNING_MAX} examinations are running: try again in 10 s")
@@ -284,17 +284,24 @@ class Doctor(Struct, eq=False):
                 )
                 self._agent.record("problem", problem.cause)
 
+    def _find(self, name: str) -> Member | None:
+        """Return a member, even if it is only missing, as after its reap or this node's restart."""
+        if (listed := self._agent.member(name)) is not None:
+            return listed
+        return next((it for it in self._agent.outages.missing_members() if it.name == name), None)
+
     def _sample(self, wanted: str = "") -> list[Visit]:
         """Return visits to `wanted` and to random living members, or failed ones if none lives."""
         agent = self._agent
         # Listing thousands of members would stall the daemon, so gossip draws a few.
         names = {peer.name for peer in agent.table.choose_alive(DRAWN, self._rng)}
         # Fewer than `DRAWN` names mean few living members, and then all members are listed.
-        drawn = map(agent.member, sorted(names | {wanted})) if len(names) == DRAWN else None
+        drawn = map(agent.member, sorted(names)) if len(names) == DRAWN else None
         others = [
             member for member in drawn or agent.members() if member and member.name != agent.name
         ]
-        chosen = [member for member in others if member.name == wanted]
+        found = self._find(wanted) if wanted not in ("", agent.name) else None
+        chosen = [] if found is None else [found]
         is_any_alive = any(member.status is Status.ALIVE for member in others)
         status = Status.ALIVE if is_any_alive else Status.FAILED
         rest = [member for member in others if member.status is status and member.name != wanted]

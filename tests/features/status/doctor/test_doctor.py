@@ -20,6 +20,7 @@ from serfd.protocol.wire.swim_messages import Ping, Suspect, encode
 from serfd.system.telemetry.process_figures import measure_process
 from tests.agent.network import PORT
 from tests.features.status.doctor.faulty_network import announce, blamed, network
+from tests.short_days import DAY, short_days
 
 __all__ = ["network"]
 
@@ -55,6 +56,18 @@ def test_the_last_survivor_is_not_blamed_alone(network):
     network.fail("10.0.0.2")
     network.fail("10.0.0.3")
     assert [it.nodes for it in network.examine(1).findings[:2]] == [("n1", "n2"), ("n1", "n3")]
+
+
+def test_a_reaped_member_can_be_examined(network, monkeypatch):
+    network.grow(3, **short_days(monkeypatch))
+    network.fail("10.0.0.3")
+    network.run(DAY + 60)
+    agent = network.agents[1]
+    assert agent.member("n3") is None
+    diagnosis = network.examine(1, "n3")
+    assert "n3" in diagnosis.tested
+    assert "n3" in diagnosis.findings[0].nodes
+    assert agent.problems() == []
 
 
 def test_the_remedy_for_a_silent_member_names_advertise(network):
