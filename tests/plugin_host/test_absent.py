@@ -199,6 +199,17 @@ def test_a_removed_plugins_folder_can_be_deleted(site_with, tmp_path):
     assert (site.warnings(), (tmp_path / "state/bills").exists()) == ([], False)
 
 
+@pytest.mark.parametrize("step", [Site.reload, Site.restart])
+def test_a_skip_needs_no_warning_once_the_folder_is_deleted(site_with, tmp_path, step):
+    site = site_with()
+    site.send("bad")
+    site.file.unlink()
+    step(site)
+    shutil.rmtree(tmp_path / "state/bills")
+    assert site.skip("bad")["Warnings"] == []
+    assert (site.warnings(), (tmp_path / "state/bills").exists()) == ([], False)
+
+
 def test_a_backup_of_a_plugins_folder_is_no_removed_plugin(site_with, tmp_path):
     site = site_with()
     site.send("bad")
