@@ -27,6 +27,7 @@ def test_a_negative_time_limit_is_refused(run):
 
 
 def test_address_and_token_come_from_the_environment(run, monkeypatch):
+    monkeypatch.setattr("sys.argv", ["serf"])  # serfctl asks for the whole list with `members`
     with recorded("go-auth-ok") as agent:
         monkeypatch.setenv("SERF_RPC_ADDR", agent.address)
         monkeypatch.setenv("SERF_RPC_AUTH", "sekret")
@@ -102,6 +103,7 @@ def test_the_agent_can_be_reached_over_a_unix_socket(run, tmp_path, monkeypatch)
 
 
 def test_options_override_the_environment(run, monkeypatch):
+    monkeypatch.setattr("sys.argv", ["serf"])  # serfctl asks for the whole list with `members`
     monkeypatch.setenv("SERF_RPC_ADDR", "127.0.0.1:1")
     monkeypatch.setenv("SERF_RPC_AUTH", "wrong")
     with recorded("go-auth-ok") as agent:
