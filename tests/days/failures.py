@@ -10,7 +10,7 @@ from enum import IntEnum
 from math import inf
 
 from tests.days.handlers import LAG
-from tests.days.plan import CUTS, HOOK_TABLES, Event
+from tests.days.plan import CUTS, HOOK_TABLES, STOPS, Event
 
 GRACEFUL_LAG = 0.5
 """The seconds in which a daemon that is not killed learns that a run has ended."""
@@ -97,6 +97,11 @@ class _Place:
         if not record.has_succeeded(self._host, self._table, event):
             return Answer.NO
         last_run = self._runs(event)[-1]
+        # If serfd ends before a run that was skipped, the skip is its result.
+        is_skipped = record.steps_for("skip", self._host, self._table, event.number)
+        run_time = {"since": last_run.began, "until": last_run.ended + LAG}
+        if is_skipped and record.has_step(STOPS, [last_run.host], **run_time):
+            return Answer.DOUBTFUL
         # A script outlives its daemon, and the next one learns its status.
         if self._table not in (*HOOK_TABLES, "my_post") and last_run.is_ok:
             return Answer.YES

@@ -58,6 +58,16 @@ def test_a_skip_ends_a_failure():
     assert_is_quiet(day, DEPLOY)
 
 
+def test_a_skipped_run_that_outlasts_its_daemon_need_not_replace_a_failure():
+    day = failed_deploy()
+    day.send()
+    day.run(2, seconds=25)
+    day.step("skip", 2)
+    assert_is_quiet(day, DEPLOY)
+    day.step("kill")
+    assert broken_by(day, DEPLOY) == set()
+
+
 def test_a_retry_ends_only_its_own_failure():
     day = failed_deploy()
     day.send()
