@@ -139,3 +139,20 @@ def test_a_superseded_event_that_a_replay_brings_is_listed_and_can_be_retried(op
     assert "has been handled" in refusal(op.retry("v2", on=on))
     op.retry("v2", on=on, force=True, wait=10)
     assert op.done == ["v1", "v3", "v2"]
+
+
+@pytest.mark.parametrize("on", MEMBERS)
+def test_a_forced_retry_of_an_old_event_does_not_make_up_for_a_newer_failure(operate, on):
+    op = operate(once=True)
+    fail_everywhere(op, "v1", "v2")
+    op.slow = {"v1"}
+    for each in (on, *(name for name in MEMBERS if name != on)):
+        op.retry("v1", on=each, force=True)
+    op.slow.clear()
+    op.wait(10)
+    assert op.done == ["v1"]
+    for each in MEMBERS:
+        assert op.states(on=each) == {"v1": "handled", "v2": "failed"}
+        assert op.cluster.problems(on=each)
+    op.retry("v2", on=on, wait=10)
+    assert op.done == ["v1", "v2"]
