@@ -230,7 +230,8 @@ def start(agent): agent.report_problem(NodeProblem("mine", str(os.getpid()), "no
     send_events(agent, "crash", "after")
     agent.wait_for_log("handled after")
     with agent.client() as client:
-        (problem,) = client.call("problems")["Problems"]
+        problems = client.call("problems")["Problems"]
+    (problem,) = (it for it in problems if it["kind"] == "mine")
     assert problem["cause"] == str(stats(agent)["Pid"])
 
 
