@@ -27,7 +27,8 @@ def test_a_thousand_members_with_a_dead_rack_are_listed_within_two_seconds():
         agents.append(agent := VirtualAgent(machine, config, shut_down=lambda: None))
         machine.driver.start(agent.publish)
         agent.report_problem(NodeProblem("file", "the disk is full", "free some space"))
-        agent.plugins = lambda name=agent.name: asked.append(name) or ()
+        agent.plugin_host = NoHost()
+        agent.plugin_host.problems = lambda name=agent.name: asked.append(name) or ()
     cluster.pass_time(1)
     assert not asked
     for name in dead:
