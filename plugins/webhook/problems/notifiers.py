@@ -27,6 +27,7 @@ class MessageNotifier:
     works for a moment, in which they share what they have told, and breaks again. Now each finds
     that it has not failed itself, and ends what the other has posted. So a reporter that refutes
     its own failure also repeats all that it finds, and the last word is one side's whole view.
+    If the other side's end may have come later still, the alert is repeated when the sides meet.
     """
 
     agent: Agent
@@ -93,8 +94,12 @@ class MessageNotifier:
 
     def _repetitions(self, snapshot: ProblemSnapshot) -> list[Alert]:
         """Return the open alerts to post again, because another side may have ended them."""
-        going_on = (alert for key, alert in self.told.open.items() if key in snapshot.found)
-        return [alert for alert in going_on if alert.key in self._in_doubt and not alert.is_muted]
+        return [
+            alert
+            for key, alert in self.told.open.items()
+            if key in snapshot.found and not alert.is_muted
+            if key in self._in_doubt or self.told.is_contested(key)
+        ]
 
     async def _post(self, news: list[Alert]) -> bool:
         agent = self.agent
