@@ -59,6 +59,8 @@ class Findings(NamedTuple):
     """By `identity_of`, the members that are still to try an event."""
     answered: set[str]
     silent: set[str]
+    busy: set[str]
+    """The members that are still to try a failed event, or one that could make up for it."""
 
 
 @dataclass(eq=False, repr=False)
@@ -101,7 +103,7 @@ class ResultsElsewhere:
         failed_on = min((row.ended_at for row in rows), default=0.0)
         results: dict[bytes, _Result] = {}
         trying: dict[bytes, set[str]] = {}
-        found = Findings({}, set(), set())
+        found = Findings({}, set(), set(), set())
 
         async def ask(member: str) -> None:
             for part in batched(keys, ITEMS_MAX, strict=False):
@@ -115,6 +117,7 @@ class ResultsElsewhere:
                 found.answered.add(member)
                 for key in answer.open:
                     trying.setdefault(key, set()).add(member)
+                    found.busy.add(member)
                 for entry in answer.results:
                     date = asked_on - entry.age
                     if entry.key not in results or date > results[entry.key].date:
@@ -165,13 +168,13 @@ class ResultsElsewhere:
         for row in self._results_since(now - question.within):
             is_skip = row.state is OutcomeState.SKIPPED
             member = as_bytes(row.by or self._agent.name)[:CALLER_MAX]
-            keys = _own_keys(row) if is_skip else [*_own_keys(row), _wider_keys(row)[0]]
+            keys = _own_keys(row) if is_skip else _keys_of_success(row)
             for key in set(keys).intersection(question.keys):
                 newest[key] = KeyResult(
                     key, now - row.ended_at, past_of(row).ltime, is_skip, member
                 )
         open_rows = self._table.open.values() if self._can_run() else ()
-        open_keys = {key for row in open_rows for key in _own_keys(row)}
+        open_keys = {key for row in open_rows for key in _keys_of_success(row)}
         # Without these, the answer always fits into a packet.
         awaited = [key for key in question.keys if key in open_keys and key not in newest]
         return ResultsAnswer(list(newest.values()), awaited)
@@ -197,6 +200,11 @@ def _own_keys(row: Row) -> list[bytes]:
     if kind == "user":
         return [hashed("event", past_of(row).digest)]
     return [hashed("change", kind, name) for name in dict.fromkeys(members_of(row.event))]
+
+
+def _keys_of_success(row: Row) -> list[bytes]:
+    """Return the keys that an event's success fits."""
+    return [*_own_keys(row), _wider_keys(row)[0]]
 
 
 def _wider_keys(row: Row) -> list[bytes]:

@@ -8,9 +8,13 @@ FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 7)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(7, 67)]
 REPLAYED = pytest.param(110, marks=pytest.mark.slow)
 """A member returns with three rows for one event, which later ones have passed."""
+LATE_RECEIPT = pytest.param(5118, marks=pytest.mark.slow)
+"""The receipt of an event that has failed on a member reaches it after those of later events."""
+MISSED_BACKLOG = pytest.param(5222, marks=pytest.mark.slow)
+"""A member returns with failures, which an event in another member's backlog makes up for."""
 
 
-@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, REPLAYED])
+@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, REPLAYED, LATE_RECEIPT, MISSED_BACKLOG])
 def test_the_invariants_hold(seed):
     story = OrderStory(seed)
     assert story.play() == [], story.diary
