@@ -10,7 +10,12 @@ KILLED = 21
 """Both members are killed before their snapshots have the events that they have stored."""
 JOINED = 1000
 """A member that knows no other joins between its claim and its call."""
-FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3, 4, KILLED, JOINED)]
+CANNOT_START = 6192
+"""With `once`, a plugin cannot start while an event waits for its repeat, and the others go on."""
+REPLAYED = 6268
+"""Without `once`, a replay queues events again that then fail for the first time."""
+SEEDS = 1, 2, 3, 4, KILLED, JOINED, CANNOT_START, REPLAYED
+FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35) if seed != KILLED]
 
 
