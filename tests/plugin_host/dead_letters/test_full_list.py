@@ -2,6 +2,7 @@
 
 import pytest
 
+from serfd.events import UserEvent
 from serfd.plugin_host.delivery import table
 from tests.plugin_host.dead_letters.operating import notes
 
@@ -38,3 +39,26 @@ def test_a_failure_that_was_replaced_makes_room_first_and_is_not_counted(op):
     op.send(ORDERS[3], name="invoice", wait=10)
     failed = [what for what, state in op.states().items() if state == "failed"]
     assert (failed, notes(op)) == ([*ORDERS[:2], ORDERS[3]], [])
+
+
+def test_a_success_does_not_search_the_backlog_for_each_failure(op, monkeypatch):
+    """Lamport times have begun anew, and the retries of the old failures wait behind new events."""
+
+    def publish(first_time, payloads):
+        agent = op.cluster._hosts["n1"].daemon.agent
+        for ltime, payload in enumerate(payloads, first_time):
+            agent.publish(UserEvent(ltime, "deploy", payload.encode(), coalesce=False))
+        op.wait(10)
+
+    backlog = [f"new{number}" for number in range(100)]
+    publish(1000, ORDERS[:3])
+    op.broken, op.slow = set(), {backlog[0]}
+    publish(1, backlog)
+    op.retry("all", force=True)
+    looks = []
+    identity_of = table.identity_of
+    monkeypatch.setattr(table, "identity_of", lambda it: looks.append(it) or identity_of(it))
+    op.slow.clear()
+    op.wait(10)
+    assert op.done == [*backlog, *ORDERS[:3]]
+    assert len(looks) < 30 * len(backlog)
