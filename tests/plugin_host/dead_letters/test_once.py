@@ -2,6 +2,7 @@
 
 import pytest
 
+from serfd.hooks import hookimpl
 from tests.plugin_host.dead_letters.operating import MEMBERS, fail_everywhere, refusal
 
 
@@ -156,3 +157,20 @@ def test_a_forced_retry_of_an_old_event_does_not_make_up_for_a_newer_failure(ope
         assert op.cluster.problems(on=each)
     op.retry("v2", on=on, wait=10)
     assert op.done == ["v1", "v2"]
+
+
+def test_a_repeat_keeps_its_warning_while_the_plugin_is_down_everywhere(operate):
+    op = operate(once=True, event_retries=10)
+    op.broken = {"v1"}
+    op.send("v1", wait=10)
+
+    @hookimpl
+    def start(self):
+        raise OSError("no token")
+
+    op.plugin.start = start
+    for each in MEMBERS:
+        op.cluster.reload(on=each, once=True, event_retries=11)
+    op.wait(30)
+    for each in MEMBERS:
+        assert {it.subject for it in op.cluster.problems(on=each)} == {"job", "job user"}
