@@ -180,7 +180,8 @@ def check_failures(week: SecondWeek) -> None:
     until_is("the blog's status", lambda: status(three, "blog", one), "503")
     until_is("the shop's servers", lambda: servers_up(one, "web"), 7)
 
-    one.run(f"echo '    misspelt' >> ~/shop/haproxy.cfg.j2; {PUSH}", limit=DEPLOY_LIMIT)
+    one.run("echo '    misspelt' >> ~/shop/haproxy.cfg.j2")
+    assert "blog has no healthy instance" in one.fails(PUSH, limit=DEPLOY_LIMIT)
     three.until("serfctl status -all | grep misspelt")
     assert status(three, "shop", one) == "200"
 
