@@ -156,9 +156,8 @@ def test_plugins_follow_a_cluster_of_serf_and_serfd(
     four["s2"].kill()
     for name in ours:
         until_is(f"{name}'s list", partial(content, tmp_path / f"{name}.list"), "d1 d2 s1 ")
-        left = set(KINDS) - {"s2"}
-        until_is(f"{name}'s hosts file", partial(hosts, tmp_path / f"{name}.hosts"), left)
         until("a member has failed", partial(has_a_failed_member, ports[name]))
+        assert hosts(tmp_path / f"{name}.hosts") == set(KINDS)
     until("both have posted the failure", lambda: len(posted) == 4)
     assert {post["members"][0]["name"] for post in posted[2:]} == {"s2"}
     four["s2"].restart()
