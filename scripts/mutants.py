@@ -3,7 +3,8 @@
     python -m scripts.mutants [NAME ...]
 
 mutants.toml and sweep_mutants.toml list the rules. Each is broken in a copy of the tree, in which
-simulated clusters run until a check fails. A mutant that survives is a rule that no check sees.
+simulated clusters run until a check fails. Each rule of delivery_mutants.toml names its test
+instead. A mutant that survives is a rule that no check sees.
 """
 
 import argparse
@@ -28,6 +29,8 @@ RUNS = {
 """The simulated clusters in which a mutant may hide: arguments of `python -m serfd.sim`."""
 SWEEP_LIST = LIST.with_name("sweep_mutants.toml")
 """The rules for plugins, which only the sweep can see."""
+DELIVERY_LIST = LIST.with_name("delivery_mutants.toml")
+"""The rules for the path of an event through the plugin host."""
 SWEEP_SEEDS = 1000
 REGRESSIONS = Path("tests/sweep/regressions")
 WHY_MAX = 150
@@ -54,7 +57,8 @@ class Mutant:
     regression: str = ""
     """The name of a plan in tests/sweep/regressions that must catch it, instead of a seed."""
     test: str = ""
-    """The test of simulated nodes that must catch it, as pytest names it, instead of seeds."""
+    """The test that must catch it, as pytest names it, instead of seeds."""
+    listed_in: Path = LIST
 
     def source(self) -> bytes:
         """Return the changed module. Raises ValueError unless `old` occurs once in it."""
@@ -63,7 +67,7 @@ class Mutant:
         if count != 1:
             raise ValueError(
                 f"{self.name}: {self.old.strip()!r} occurs {count} times in {self.module}, "
-                f"expected once: adapt {(SWEEP_LIST if self.complaint else LIST).relative_to(ROOT)}"
+                f"expected once: adapt {self.listed_in.relative_to(ROOT)}"
             )
         return source.replace(self.old, self.new).encode()
 
@@ -71,8 +75,8 @@ class Mutant:
 def mutants() -> list[Mutant]:
     """Read the lists."""
     return [
-        Mutant(name, **{**entry, "module": Path(entry["module"])})
-        for file in (LIST, SWEEP_LIST)
+        Mutant(name, **{**entry, "module": Path(entry["module"])}, listed_in=file)
+        for file in (LIST, SWEEP_LIST, DELIVERY_LIST)
         for name, entry in tomllib.loads(file.read_text()).items()
     ]
 
