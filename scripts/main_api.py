@@ -47,7 +47,7 @@ EXPLAINED = {
 INTRODUCTION = """\
 # Plugin API
 
-This page has what most plugins need, and [Writing plugins](../guides/plugins.md) shows it in use.
+This page has what most plugins need, and [Python plugins](../guides/plugins.md) shows it in use.
 Import `SerfCluster` and `HookFailed` from `serfd.testing`, and all other classes and functions from
 `serfd.hooks`. The [page for advanced use](plugin-api-advanced.md) has the rest of the API.
 

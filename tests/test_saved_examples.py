@@ -13,7 +13,7 @@ ALTERNATIVES = {
     # A host has HAProxy or nginx on port 80.
     "/etc/serfd/balancer.toml": {"guides/load-balancer.md", "plugins/template.md"},
     # Every host runs the script, or one.
-    "/etc/serfd/deploy.toml": {"concepts/event-delivery.md", "guides/recipes.md"},
+    "/etc/serfd/deploy.toml": {"guides/sending-events.md", "guides/recipes.md"},
 }
 """Files whose examples must replace each other, and the pages that have them."""
 

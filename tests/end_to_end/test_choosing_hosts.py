@@ -16,7 +16,8 @@ __all__ = ["agents", "start_release"]
 
 pytestmark = pytest.mark.daemon
 
-GUIDE = "guides/choosing-hosts.md"
+GUIDE = "guides/sending-events.md"
+CHOOSING = "## Choose the hosts"
 NOTE = "read -r version; echo $SERF_SELF_NAME:$version >> runs"
 
 
@@ -44,9 +45,15 @@ def runs(folder):
 @pytest.mark.long
 @pytest.mark.parametrize("is_mixed", [False, pytest.param(True, marks=pytest.mark.interop("serf"))])
 def test_the_guide(reader, tmp_path, is_mixed):
-    for number, name in enumerate(["web1", "web2", "db1"], 7):
+    names = "web1", "web2", "db1"
+    for number, name in enumerate(names, 7):
         settings = f'tags.role = "{name[:-1]}"\n{blocks(GUIDE)[0].text}'
         reader.start(name, f"10.0.0.{number}", settings)
+    reader.see("$ serfctl members -status alive | wc -l\n3\n")
+    reader.follow(GUIDE, skipped={"[plugins.deploy]": "test_pages.py"}, before=CHOOSING)
+    log = tmp_path / "deploys.log"
+    assert set(log.read_text().splitlines()) == {f"{name} deploys v1" for name in names}
+    log.unlink()
     if is_mixed:
         last = f"PYTHONPATH={last_release_in(tmp_path / LAST)} {sys.executable} -m serfd.daemon"
         for number, program in enumerate(["serf", last], 20):
@@ -57,8 +64,8 @@ def test_the_guide(reader, tmp_path, is_mixed):
                 "-tag role=db -event-handler 'user:deploy=sh deploy.sh' -join 10.0.0.7 &"
             )
     reader.see(f"$ serfctl members -status alive | wc -l\n{5 if is_mixed else 3}\n")
-    reader.follow(GUIDE, skipped={})
-    deploys = set((tmp_path / "deploys.log").read_text().splitlines())
+    reader.follow(GUIDE, skipped={}, after=CHOOSING)
+    deploys = set(log.read_text().splitlines())
     assert deploys == {f"web{host} deploys v{version}" for host in (1, 2) for version in (2, 3)}
 
 

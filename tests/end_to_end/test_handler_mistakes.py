@@ -64,7 +64,7 @@ def test_an_argument_that_is_not_utf_8_reaches_the_handler(
 def test_the_guides_command_ends_all_that_a_hung_script_has_started(
     reader: Reader, durable: str
 ) -> None:
-    [kill] = re.findall(r"`(kill .*?)`", (DOCS / "guides/failed-handlers.md").read_text())
+    [kill] = re.findall(r"`(kill .*?)`", (DOCS / "guides/failures.md").read_text())
     (reader.folder / "deploy.sh").write_text(DEPLOY)
     table = f'handlers = ["user:deploy=sh deploy.sh"]\nwait = true\ndurable = {durable}\n'
     reader.start("web1", "10.0.0.7", f'[plugins.script]\n{table}hook_timeout = "10m"')

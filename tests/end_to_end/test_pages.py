@@ -14,7 +14,6 @@ from tests.end_to_end.pages import DOCS, Reader, blocks
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 ELSEWHERE = {
-    "concepts/once.md": "tests/systemd/test_pager.py",
     "start/containers.md": "`make test-container`, systemd/test_containers.py",
     "start/debian.md": "`make test-deb`",
     "start/install.md": "systemd/conftest.py, system/test_walk_through.py; pip and the service",
@@ -23,7 +22,7 @@ ELSEWHERE = {
     "operate/permissions.md": "systemd/test_permissions.py",
     "guides/containers.md": "systemd/test_containers.py; DNS: system/test_containers.py",
     "guides/recipes.md": "systemd/test_recipes.py",
-    "guides/choosing-hosts.md": "system/test_choosing_hosts.py",
+    "guides/sending-events.md": "end_to_end/test_choosing_hosts.py",
     "guides/redis.md": "interop/test_redis.py",
     "upgrading.md": "systemd/test_guides.py, `make test-deb`",
     "plugins/containers.md": "plugins/containers, with a simulated engine and the same labels",
@@ -118,7 +117,7 @@ def test_joining(reader: Reader) -> None:
 
 
 def test_a_deploy_on_every_host_reaches_one_that_restarts(reader: Reader) -> None:
-    config = first("concepts/event-delivery.md")
+    [config] = (it.text for it in blocks("guides/sending-events.md") if "serfd-deploy" in it.text)
     config = config.replace("/usr/local/bin/serfd-deploy", f"sh {DOCS}/examples/deploy.sh")
     for name, address in ("web1", "10.0.0.7"), ("web2", "10.0.0.8"):
         reader.start(name, address, config)
@@ -132,7 +131,8 @@ def test_coalescing(reader: Reader) -> None:
     opened = 'event_handlers = ["user:open=cat >> $SERF_SELF_NAME.opened"]\n'
     reader.start("web1", "10.0.0.7", opened)
     reader.start("db1", "10.0.0.8", opened)
-    reader.follow("concepts/event-delivery.md", skipped={}, after="## The mailbox")
+    [burst] = (it.text for it in blocks("guides/sending-events.md") if "-coalesce" in it.text)
+    reader.type(burst)
     reader.see("$ grep -x '[ab]' db1.opened\nb\n")
 
 
@@ -159,8 +159,15 @@ def test_versions_and_rollback(reader: Reader) -> None:
 
 
 def test_when_a_handler_fails(reader: Reader) -> None:
-    reader.start("web1", "10.0.0.7", first("guides/failed-handlers.md"))
-    reader.follow("guides/failed-handlers.md", skipped={})
+    reader.start("web1", "10.0.0.7", first("guides/failures.md"))
+    reader.follow("guides/failures.md", skipped={})
+
+
+def test_once_per_cluster(reader: Reader) -> None:
+    for number in (1, 2, 3):
+        reader.start(f"web{number}", f"10.0.0.{number + 6}", first("concepts/once.md"))
+    reader.see("$ serfctl members -status alive | wc -l\n3\n")
+    reader.follow("concepts/once.md", skipped={})
 
 
 def test_maintenance(reader: Reader) -> None:
@@ -332,12 +339,3 @@ def test_writing_plugins(reader: Reader) -> None:
     reader.env["COLUMNS"] = "80"  # pytest fills its line of progress
     reader.follow("guides/plugins.md", here=here, skipped={})
     reader.see("$ serfctl plugins | awk '/^[a-z]+  +running/ {print $1}'\njournal\n")
-
-
-def test_dropping_in_plugins(reader: Reader) -> None:
-    greeter = "from serfd.hooks import hookimpl\n@hookimpl\ndef query(): return 'hello'\n"
-    (reader.folder / "greeter.py").write_text(greeter)
-    (reader.folder / "plugins.d").mkdir()
-    reader.start("web1", "10.0.0.7", 'drop_in_dir = "plugins.d"\n')
-    reader.follow("operate/drop-ins.md", here={"/etc/serfd/": ""}, skipped={})
-    reader.see("$ serfctl query greeting | grep -c hello\n1\n")

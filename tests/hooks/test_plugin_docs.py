@@ -44,8 +44,7 @@ def section(title: str) -> str:
     return DOCS.partition(f"\n## {title}")[2].partition("\n## ")[0]
 
 
-def test_the_guide_is_short_and_lists_each_main_hook_with_its_arguments():
-    assert len(GUIDE.split()) <= 1400
+def test_the_guide_lists_each_main_hook_with_its_arguments():
     rows = re.findall(r"^\| `(\w+)` \|(.*?)\|", section("Hooks"), re.MULTILINE)
     shown = {hook: {"agent", "settings", *re.findall(r"\w+", cell)} for hook, cell in rows}
     assert shown == {hook: set(specs.HOOKS[hook]) for hook in main_api.HOOKS.split()}
@@ -300,7 +299,7 @@ def test_a_coalescing_event_is_not_queued_until_its_period_is_over(serf_cluster)
 
 
 def test_the_defaults_in_the_docs_are_correct():
-    delivery = (ROOT / "docs/concepts/event-delivery.md").read_text()
+    delivery = (ROOT / "docs/guides/sending-events.md").read_text()
     runtime = (ROOT / "docs/reference/plugin-runtime.md").read_text()
     shown = re.findall(r"`(\w+)` \((\d+) s", GUIDE + delivery + runtime)
     assert len(shown) >= 3

@@ -1,4 +1,4 @@
-"""The pager of docs/concepts/once.md on real machines: only a power cut pages, and only once."""
+"""The pager of docs/guides/alerts.md on real machines: only a power cut pages, and only once."""
 
 from collections.abc import Iterator
 
@@ -9,7 +9,7 @@ from tests.systemd.units import documented
 
 pytestmark = pytest.mark.interop(*PROGRAMS)
 
-PAGE = "concepts/once.md"
+PAGE = "guides/alerts.md"
 JOIN = 'retry_join = ["10.9.0.1", "10.9.0.2"]\nretry_interval = "1s"\n'
 SCRIPT = "/usr/local/bin/page"
 PAGES = "/srv/pages"
