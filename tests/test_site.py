@@ -4,10 +4,12 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from docutils.nodes import make_id
 from playwright.sync_api import Page, sync_playwright
 
 from scripts.generated_pages import pages
@@ -15,9 +17,11 @@ from serfd.ctl.command_table import COMMANDS
 from serfd.daemon.main import HELP
 from tests.end_to_end.processes import LIMIT
 from tests.programs import CHROMIUM_OPTIONS, require
+from tests.releases.sources import LAST_COMMIT
 
 ROOT = Path(__file__).parents[1]
 START = ROOT / "docs/README.md"
+MOVED = tomllib.loads((ROOT / "docs/site/moved.toml").read_text())
 INDEXES = {START: "-", ROOT / "docs/internals/README.md": "|", ROOT / "docs/spec/README.md": "|"}
 """The pages that list pages, each with the character that begins its entries."""
 
@@ -82,6 +86,13 @@ def options(usage: str) -> set[str]:
     return found
 
 
+def search(site: str, tab: Page, word: str) -> list[str]:
+    """Return the addresses that the site's search finds, best first."""
+    tab.goto(f"{site}/search.html?q={word}")
+    tab.get_by_text("Search finished").wait_for(timeout=LIMIT * 1000)
+    return [link.get_attribute("href") for link in tab.locator("ul.search > li > a").all()]
+
+
 def test_the_generated_pages_are_current() -> None:
     for page, content in pages().items():
         assert page.read_text(encoding="utf-8") == content, f"{page.name}: run `make reference`"
@@ -108,6 +119,22 @@ def test_the_start_page_leads_to_every_page() -> None:
     }
     written = {*ROOT.glob("*.md"), *ROOT.glob("[a-z]*/README.md"), *ROOT.glob("docs/**/*.md")}
     assert written - linked == {START}, "add a line for each page to docs/README.md"
+
+
+def test_each_page_of_the_last_release_exists_or_has_a_new_address() -> None:
+    listing = ["git", "ls-tree", "-r", "--name-only", f"{LAST_COMMIT}:docs"]
+    files = subprocess.check_output(listing, cwd=ROOT, text=True).split()
+    former = {name.removesuffix(".md") for name in files if name.endswith(".md")}
+    gone = {name for name in former | MOVED.keys() if not (ROOT / f"docs/{name}.md").exists()}
+    assert gone == {name for name, targets in MOVED.items() if "" in targets}
+
+
+def test_each_new_address_exists() -> None:
+    for targets in MOVED.values():
+        for target in targets.values():
+            name, _, heading = target.partition("#")
+            headings = re.findall(r"^#+ (.*)", (ROOT / f"docs/{name}.md").read_text(), re.MULTILINE)
+            assert heading in {"", *map(make_id, headings)}, target
 
 
 @pytest.mark.slow
@@ -145,15 +172,51 @@ def test_all_links_of_the_site_lead_somewhere(tmp_path: Path, doctrees: Path) ->
 def test_the_search_lists_the_manual_before_the_specification_and_the_changelog(
     site: str, tab: Page, word: str
 ) -> None:
-    tab.goto(f"{site}/search.html?q={word}")
-    tab.get_by_text("Search finished").wait_for(timeout=LIMIT * 1000)
-    found = [link.get_attribute("href") for link in tab.locator("ul.search > li > a").all()]
+    found = search(site, tab, word)
     manual, specification, changelog = (
         [rank for rank, address in enumerate(found) if re.match(part, address)]
         for part in ("docs/(?!spec|internals)", "docs/spec/", "CHANGELOG")
     )
     assert max(manual) < min(specification)
     assert max(specification) < min(changelog)
+
+
+@pytest.mark.interop("chromium")
+@pytest.mark.parametrize(
+    ("word", "best", "also"),
+    [
+        ("once", "docs/concepts/once.html", "docs/plugins/runner.html"),
+        ("member-down", "docs/guides/alerts.html", "docs/plugins/script.html"),
+    ],
+)
+def test_the_search_finds_names_that_are_also_common_words(
+    site: str, tab: Page, word: str, best: str, also: str
+) -> None:
+    found = [address.partition("#")[0] for address in search(site, tab, word)]
+    assert found[0] == best
+    assert also in found
+
+
+@pytest.mark.interop("chromium")
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("operate/drop-ins.html", "guides/plugins.html#the-plugin-directory"),
+        ("operate/drop-ins.html#who-may-write", "guides/plugins.html#who-may-write"),
+        ("concepts/event-delivery.html#coalescing", "guides/sending-events.html#coalescing"),
+        (
+            "concepts/once.html#page-when-a-host-is-down",
+            "guides/alerts.html#page-when-a-host-is-down",
+        ),
+        ("plugins/script.html#what-you-can-rely-on", "plugins/script.html#order"),
+        ("concepts/once.html#order", "concepts/once.html#order"),
+    ],
+)
+def test_an_old_address_leads_to_the_new_one(site: str, tab: Page, old: str, new: str) -> None:
+    tab.goto("about:blank")
+    tab.goto(f"{site}/docs/{old}", wait_until="commit")
+    tab.wait_for_url(f"{site}/docs/{new}", timeout=LIMIT * 1000)
+    assert tab.locator(":target").count() == 1
 
 
 @pytest.mark.interop("chromium")

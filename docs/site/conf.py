@@ -4,13 +4,16 @@ The pages are the repository's Markdown files. Files of other kinds that they li
 too; the example configuration becomes the reference of the settings.
 """
 
+import json
 import os
 import re
+import tomllib
 from pathlib import Path
 
 from docutils import nodes
 from pygments.lexers.special import TextLexer
 from sphinx.highlighting import lexers
+from sphinx.search.en import SearchEnglish
 
 import serfd
 from scripts import reference_pages
@@ -19,10 +22,15 @@ ROOT = Path(__file__).parents[2]
 HOME = "docs/README"
 SUBINDEXES = {"docs/internals/README", "docs/spec/README"}
 """The pages whose tables list further pages, which become their submenus."""
-MOVED = {"docs/concepts/deploys", "docs/concepts/maintenance", "docs/concepts/ownership"}
-"""The pages that only keep old links working. The menu leaves them out."""
+MOVED = tomllib.loads((ROOT / "docs/site/moved.toml").read_text())
+"""The new addresses of pages and headings, by their old ones."""
 OF_SERF = {f"docs/spec/{name}" for name in ("gossip", "serf", "rpc", "agent", "cli")}
-"""The menu leaves these out too."""
+"""The menu leaves these out."""
+KEYWORDS = {
+    "# Once per cluster": ("once",),
+    "## Page when a host is down": ("member-down", "member-up", "member_down", "member_up"),
+}
+"""The headings that the search shows first for these words."""
 REFERENCE = {"conf/serfd": reference_pages.settings}
 
 project = "serfd"
@@ -73,6 +81,12 @@ man_pages = [
 ]
 
 
+class English(SearchEnglish):
+    """The search's language, in which the words of `once` and `member-down` are no stop words."""
+
+    stopwords = SearchEnglish.stopwords - {"once", "down", "up"}
+
+
 def page(app, name, text):
     """Change the text of a page before it is parsed, and write those that are not Markdown."""
     path = Path(app.env.doc2path(name, base=False))
@@ -80,13 +94,12 @@ def page(app, name, text):
         text[0] = REFERENCE[name](text[0])
     elif path.suffix != ".md":
         text[0] = "---\norphan: true\n---\n" + reference_pages.source(path, text[0])
-    elif name in MOVED:
-        text[0] = "---\norphan: true\nnosearch: true\n---\n" + text[0]
     else:
         # Files are pages here: [docs/upgrading.md](...) becomes a link to "upgrading".
         text[0] = re.sub(r"\[(?:docs/)?([\w/-]+)\.md\]\(", r"[\1](", text[0])
         if not name.startswith("docs/spec/"):
             text[0] = re.sub(r"^\| key \|.*\n(?:\|.*\n)+", indexed, text[0], flags=re.MULTILINE)
+            text[0] = re.sub(r"^#.*\n\n", with_keywords, text[0], flags=re.MULTILINE)
     if name in OF_SERF:
         text[0] = "---\norphan: true\n---\n" + text[0]
     elif name == HOME:
@@ -103,7 +116,17 @@ def indexed(table):
     Keys that are plain words, such as `dns`, get none, or they would outrank whole pages.
     """
     keys = re.findall(r"^\| `(\w+_\w+)", table[0], re.MULTILINE)
-    return "".join(f"```{{index}} ! {key}\n```\n\n" for key in keys) + table[0]
+    return index_entries(keys) + table[0]
+
+
+def with_keywords(heading):
+    """Return a heading with the index entries of its KEYWORDS."""
+    return heading[0] + index_entries(KEYWORDS.get(heading[0].strip(), ()))
+
+
+def index_entries(words):
+    """Return the directives that make these words lead to the text that follows."""
+    return "".join(f"```{{index}} ! {word}\n```\n\n" for word in words)
 
 
 def menu(home):
@@ -118,6 +141,28 @@ def menu(home):
 def toctree(lines):
     """Return a part of the site's menu, from its options and entries."""
     return "\n".join(["", "```{toctree}", ":hidden:", *lines, "```", ""])
+
+
+def new_address(app, old_page, target):
+    """Return a target of moved.toml as a link from the old page."""
+    name, mark, heading = target.partition("#")
+    return app.builder.get_relative_uri(old_page, f"docs/{name}") + mark + heading
+
+
+def former_pages(app):
+    """Yield a page for each one that is gone. Its link is for browsers without JavaScript."""
+    for name, targets in MOVED.items():
+        if "" in targets:
+            link = new_address(app, f"docs/{name}", targets[""])
+            body = f'<p>This page has <a href="{link}">moved</a>.</p>'
+            yield f"docs/{name}", {"title": "Moved", "body": body}, "page.html"
+
+
+def redirect(app, name, template, context, doctree):
+    """Give a page the script that leads from its old addresses to the new ones."""
+    if targets := MOVED.get(name.removeprefix("docs/")):
+        links = {old: new_address(app, name, new) for old, new in targets.items()}
+        app.add_js_file("redirect.js", **{"data-moved": json.dumps(links)})
 
 
 def without_tables(app, doctree, name):
@@ -146,6 +191,9 @@ def without_tables(app, doctree, name):
 
 def setup(app):
     """Called by Sphinx."""
+    app.add_search_language(English)
     app.connect("source-read", page)
     app.connect("doctree-resolved", without_tables)
+    app.connect("html-collect-pages", former_pages)
+    app.connect("html-page-context", redirect)
     return {"parallel_read_safe": True, "parallel_write_safe": True}
