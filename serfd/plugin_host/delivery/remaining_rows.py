@@ -7,14 +7,11 @@ without a place to store them are they lost.
 import logging
 
 from serfd.events import is_notice
+from serfd.plugin_host.delivery import not_run
 from serfd.plugin_host.delivery.context import DeliveryContext
 from serfd.plugin_host.delivery.keeping import has_stand_ins
 from serfd.plugin_host.delivery.option import Option
 from serfd.plugin_host.delivery.row import Row
-
-REMOVED = "not run: a reload has removed its plugin"
-STOPPED = "not run: serfd has stopped while it waited"
-_BEFORE_RESTART = "it is from before a restart"
 
 log = logging.getLogger("serfd.hooks.runner")
 
@@ -54,7 +51,7 @@ def _list_for_removal(context: DeliveryContext, option: Option) -> None:
     if not rows or option.has_heirs_for(rows):
         return
     for row in rows:
-        table.give_up(row, REMOVED, "not run")
+        table.list_not_run(row, not_run.REMOVED)
     line = "plugin %s: removed, %d waiting event(s) do not run; see serfctl deliveries"
     log.warning(line, context.plugin.name, len(rows))
     context.tally.lost(len(rows))
@@ -68,7 +65,7 @@ def _report_dropped(context: DeliveryContext, option: Option, rows: list[Row]) -
         if not (plugin.traits.takes_resync or has_stand_ins(plugin)):  # nothing makes up for them
             for row in rows:
                 if row.handlers:
-                    context.table.give_up(row, STOPPED, "not run", _BEFORE_RESTART)
+                    context.table.list_not_run(row, not_run.STOPPED)
     elif option.has_heirs_for(rows):
         log.info("plugin %s: stopping, %d events are left to other members", plugin.name, len(rows))
     else:

@@ -13,7 +13,12 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from msgspec import Struct
 
 from serfd.events import Member, MemberEvent
-from serfd.plugin_host.hook_calls import DONE, HookResult
+from serfd.plugin_host.delivery.endings import (
+    RETURNED,
+    CallEnding,
+    CallFailed,
+    Postponed,
+)
 
 
 class Call(Struct, eq=False):
@@ -27,11 +32,21 @@ class Call(Struct, eq=False):
     """The hook is one part of the call, and each script another."""
     failed: set[str] = set()
     """The names of the members for which the hook or a script has failed."""
-    result: HookResult = DONE
+    ending: CallEnding = RETURNED
     """How the hook has ended, once it has."""
     additions: int = 0
     """The counter `ResyncRecord.additions` when the call began. It tells which states of members
     were recorded later."""
+
+    @property
+    def retry_in(self) -> float | None:
+        """The seconds for which the hook has postponed its event; None if it has not."""
+        return self.ending.seconds if isinstance(self.ending, Postponed) else None
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the hook has ended in a `REFUSAL`."""
+        return isinstance(self.ending, CallFailed) and self.ending.is_refusal
 
     def change_of(self, member: Member) -> object:
         """Return a value that is equal for two calls if one run of a script does for both.

@@ -18,7 +18,6 @@ from collections.abc import Hashable, Iterable, Mapping
 from math import inf
 
 from serfd.events import Member, MemberEvent, MemberEventKind
-from serfd.plugin_host.hook_calls import REFUSAL
 from serfd.plugin_host.resync.call import Call
 from serfd.plugin_host.resync.repeats import FailedCalls
 
@@ -80,7 +79,7 @@ class FallbackJoins:
         """Note the outcome of a call. After a failed join, the fallback begins again."""
         members = [member for member in call.event.members if member.name in self._owed]
         # A refusal can be pinned on a member only if the call was about no other.
-        is_refused = call.result == REFUSAL and len(call.event.members) == 1
+        is_refused = call.is_refused and len(call.event.members) == 1
         for member in members:
             name = member.name
             if call.event.kind is MemberEventKind.JOIN and not call.failed:
@@ -92,4 +91,4 @@ class FallbackJoins:
                 # An outage leads back to step 1. After a success or a refusal, step 2 is due.
                 self._owed[name] = None if call.failed and not is_refused else member
         if members and call.failed:
-            self._repeats.failed([member.name for member in members], now, call.result.retry_in)
+            self._repeats.failed([member.name for member in members], now, call.retry_in)

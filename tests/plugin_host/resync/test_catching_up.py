@@ -215,3 +215,19 @@ def test_a_member_is_reaped_once_when_its_time_is_over(serf_cluster, tmp_path, i
     assert inventory.ends == []
     cluster.run(240)
     assert inventory.ends == [("reap", "n3")]
+
+
+def test_a_postponed_leave_at_an_old_address_comes_again(cluster, inventory):
+    cluster.load(inventory.plugin())
+    cluster.stop("n1")
+    cluster.leave("n3")
+    cluster.restart("n3", new_address=True)
+    inventory.errors["leave"] = RetryLater(100)
+    cluster.restart("n1")
+    cluster.run(60)
+    assert inventory.ends == [("leave", "n3")]
+    inventory.errors.clear()
+    cluster.run(100)
+    assert inventory.ends == [("leave", "n3")] * 2
+    assert inventory.calls[-1] == ("join", "n3")
+    assert failed_rows(cluster) == []
