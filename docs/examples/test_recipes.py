@@ -1,4 +1,4 @@
-"""Run with `pytest test_recipes.py`, beside the five plugins and the two scripts."""
+"""Run with `pytest test_recipes.py`, beside the five plugins and the three scripts."""
 
 import io
 import json
@@ -127,3 +127,94 @@ def test_each_valid_version_is_deployed_once_and_in_order(serf_cluster, tmp_path
     cluster.run(120)
     lines = Path("deploys.log").read_text().splitlines()
     assert [line.split()[-1] for line in lines] == ["v1.2", "v1.3"]
+
+
+@pytest.fixture
+def following(serf_cluster, tmp_path, monkeypatch):
+    """A cluster in which n1 and n2 follow the tag of `ca`, and have installed A1."""
+    installer = tmp_path / "install-certificate"
+    installer.write_text('#!/bin/sh\ntest ! -e is-down && echo "$1" >> "$SERF_SELF_NAME.log"\n')
+    installer.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.chdir(tmp_path)
+    cluster = serf_cluster(3)
+    cluster.join("ca", tags={"cert": "A1", "rack": "7"})
+    follow(cluster, ["n1", "n2"])
+    return cluster
+
+
+def follow(cluster, names):
+    handlers = [f"member-join,member-update='{HERE}/follow-cert.sh'"]
+    cluster.load("script", "cert", on=names, handlers=handlers, resync_members=True)
+    cluster.run(1)
+
+
+def publish(cluster, *serials):
+    for serial in serials:
+        cluster.update_tags("ca", cert=serial)
+        cluster.run(1)
+
+
+def installed(name):
+    return Path(f"{name}.log").read_text().split()
+
+
+def test_a_host_installs_each_serial_once_and_rolls_back(following):
+    publish(following, "B2", "A1")
+    following.update_tags("ca", rack="8")
+    following.restart("n2")
+    following.run(60)
+    assert installed("n1") == installed("n2") == ["A1", "B2", "A1"]
+
+
+def test_a_host_that_was_off_installs_only_the_latest(following):
+    following.fail("n2")
+    publish(following, "B2", "C3")
+    following.restart("n2")
+    following.run(60)
+    assert installed("n2") == ["A1", "C3"]
+
+
+def test_a_host_that_was_cut_off_catches_up(following):
+    with following.partition("n2"):
+        publish(following, "B2", "C3")
+        assert installed("n2") == ["A1"]
+    following.run(60)
+    assert installed("n2") == ["A1", "C3"]
+
+
+def test_a_new_host_installs_the_current_serial(following):
+    publish(following, "B2")
+    following.join("n4")
+    follow(following, ["n4"])
+    assert installed("n4") == ["B2"]
+
+
+def test_a_host_that_is_behind_catches_up_when_the_ca_is_back(following):
+    following.fail("n2")
+    publish(following, "B2")
+    following.fail("ca")
+    following.restart("n2")
+    following.run(60)
+    assert installed("n2") == ["A1"]
+    following.restart("ca", tags={"cert": "B2"})
+    following.run(60)
+    assert installed("n2") == ["A1", "B2"]
+
+
+def test_a_failed_installation_is_repeated_with_the_latest_serial(following):
+    Path("is-down").touch()
+    with following.errors_allowed():
+        publish(following, "B2", "C3")
+        following.run(120)
+        assert following.problems()
+        Path("is-down").unlink()
+        following.run(120)
+    assert installed("n1") == installed("n2") == ["A1", "C3"]
+    assert not following.problems()
+
+
+def test_only_a_valid_serial_of_the_ca_counts(following):
+    following.update_tags("n3", cert="B2")
+    publish(following, "B2; reboot", "", "-rf")
+    assert installed("n1") == ["A1"]

@@ -170,11 +170,45 @@ def test_once_per_cluster(reader: Reader) -> None:
     reader.follow("concepts/once.md", skipped={})
 
 
+def test_a_host_follows_the_latest_version_after_a_reboot_and_a_failure(reader: Reader) -> None:
+    folder = reader.folder
+    installer = folder / "install-certificate"
+    installer.write_text("#!/bin/sh\ntest ! -e is-down\n")
+    installer.chmod(0o755)
+    reader.env["PATH"] += f":{folder}"
+    options = {
+        "ca": "--bind 127.0.0.7",
+        "web1": "--bind 127.0.0.8 --rpc-addr 127.0.0.8:7373 --join 127.0.0.7",
+    }
+
+    def start(name: str) -> None:
+        (folder / f"{name}.d").mkdir(exist_ok=True)
+        (folder / f"{name}.d/state.toml").write_text(f'state_dir = "{folder / name}"\n')
+        command = f"serfd --config-dir {name}.d --node {name} {options[name]}"
+        reader.type(f"{command} & echo $! > {name}.pid; wait $!")
+
+    start("ca")
+    start("web1")
+    on_web1 = {"/usr/local/bin": str(folder), "/etc/serfd": "web1.d"}
+    on_web1["serfctl reload"] = "serfctl reload -rpc-addr 127.0.0.8:7373"
+    reader.follow("guides/latest-version.md", here=on_web1, skipped={}, before="## Publish")
+    on_ca = {"/etc/serfd": "ca.d", "/var/lib/serfd/": ""}
+    reader.follow("guides/latest-version.md", here=on_ca, skipped={}, after="## Publish")
+
+    # Without this file, serfd treats its start like one after a reboot.
+    reader.type("kill -9 $(cat web1.pid); rm web1/last-run.json; touch is-down")
+    reader.type("sed -i s/5F3A/6B/ ca.d/cert-serial.toml; serfctl reload")
+    start("web1")
+    reader.see("$ serfctl status -all | grep -c '^Warning: *web1: .*cert'\n1\n")
+    reader.type("rm is-down")
+    reader.see("$ cat web1.serial\n6B\n")
+
+
 def test_maintenance(reader: Reader) -> None:
     reader.type("python3 -m http.server 8080")
     reader.start("web1", "10.0.0.7", first("concepts/services.md"))
     skipped = {"serfctl maint -enable -wait -until-gone": "needs an engine: plugins/containers"}
-    reader.follow("operate/hosts.md", skipped=skipped, after="## Maintenance")
+    reader.follow("operate/maintenance.md", skipped=skipped, after="## Maintenance\n")
 
 
 def test_taking_out_and_removing_hosts(reader: Reader) -> None:
@@ -183,10 +217,11 @@ def test_taking_out_and_removing_hosts(reader: Reader) -> None:
     reader.type("kill -9 $(cat web3.pid)")
     reader.see("$ serfctl members -status failed | cut -c -4\nweb3\n")
     on_web2 = "SERF_RPC_ADDR=10.0.0.8:7373 serfctl"
+    here = {"serfctl maint": f"{on_web2} maint", "serfctl leave": f"{on_web2} leave"}
+    reader.follow("operate/maintenance.md", here=here, skipped={}, before="## Maintenance\n")
     reader.follow(
         "operate/hosts.md",
-        here={"serfctl maint": f"{on_web2} maint", "serfctl leave": f"{on_web2} leave"}
-        | {"systemctl": ":", "/var/lib/serfd": "web2"},
+        here=here | {"systemctl": ":", "/var/lib/serfd": "web2"},
         skipped=dict.fromkeys(
             (
                 "[Unit]",
@@ -196,7 +231,6 @@ def test_taking_out_and_removing_hosts(reader: Reader) -> None:
             ),
             "systemd/test_changing_hosts.py",
         ),
-        before="## Maintenance",
     )
     reader.see("$ serfctl members | awk '{print $1, $3}' | sort\nweb1 alive\nweb2 left\n")
 

@@ -19,7 +19,12 @@ def test_the_page_shows_the_tested_files():
 
 
 @pytest.mark.parametrize(
-    ("page", "name"), [("plugins/script.md", "audit.sh"), ("guides/recipes.md", "deploy.sh")]
+    ("page", "name"),
+    [
+        ("plugins/script.md", "audit.sh"),
+        ("guides/recipes.md", "deploy.sh"),
+        ("guides/latest-version.md", "follow-cert.sh"),
+    ],
 )
 def test_the_pages_show_the_tested_scripts(page, name):
     scripts = [each.text for each in blocks(page) if each.language == "bash"]

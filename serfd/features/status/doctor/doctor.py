@@ -6,7 +6,7 @@ A symptom can bring the next examination forward. `serfctl doctor` (`examine`) a
 and the addresses of this node's instances that are checked on loopback.
 
 The runs in the background leave out the measurement of loss, so that they add little to a congested
-link. docs/reference/status.md has their schedule.
+link. docs/operate/troubleshooting.md has their schedule.
 """
 
 import logging
