@@ -34,8 +34,10 @@ IN_THE_README = {
     "from the `event` command to a shell handler": "`event` command to a shell handler",
     "share delivered of a burst of 1,000 events": "1,000 events into 10: delivered, mean",
     "startup": "start, until it is answered",
-    "memory, without a key or plugins": "bare agent, resident memory",
-    "with a key, a plugin and a script: memory of all processes": "the usual daemon, memory (PSS)",
+    "memory (RSS) of the daemon, without a key or plugins": "bare agent, resident memory",
+    "with a key, a plugin and a script: memory (PSS) of all processes": (
+        "the usual daemon, memory (PSS)"
+    ),
     "the same: CPU time of a start": "the usual daemon, CPU of its start",
 }
 """The rows of the README's table, each with the row of the page that it repeats."""
