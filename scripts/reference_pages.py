@@ -91,8 +91,9 @@ _SERFCTL = """\
 
 ## Description
 
-serfctl controls a running daemon over RPC. `serfctl help COMMAND` prints the help of a command,
-which calls the daemon *the agent*, as Serf does.
+serfctl controls a running daemon over RPC. `serfctl help COMMAND` prints the help of a command.
+In it, *this member* is the one whose daemon serfctl talks to. Error messages and the command
+`agent` call the daemon *the agent*, and the option `-node` names a member, as in Serf.
 
 At a terminal, `serfctl status` wraps its lines. It also does so under `ssh -t`. In a script, use
 `-json`.

@@ -7,7 +7,7 @@ lazy from collections.abc import Callable, Collection
 lazy from serfd.config.options import Option
 lazy from serfd.ctl.command_table import Command
 
-_MEMBER_PLACEHOLDER = "NODE"
+_MEMBER_PLACEHOLDER = "MEMBER"
 
 _PATH_PLACEHOLDERS = ("FILE", "DIR")
 _BASH_FILES = "compopt -o default"

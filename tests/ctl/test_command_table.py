@@ -349,7 +349,7 @@ def test_the_usage_lists_all_commands(run):
     assert (code, err) == (0, "")
     assert out.startswith(
         "Usage: serfctl [--version] [--help] <command> [<args>]\n\nAvailable commands are:\n"
-        "    agent           Runs the agent itself, as serfd does\n"
+        "    agent           Runs the daemon itself, as serfd does\n"
     )
     names = [line.split()[0] for line in out.split("\n\n")[1].splitlines()[1:]]
     assert sorted(names) == sorted(["agent", *COMMANDS])

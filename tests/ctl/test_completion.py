@@ -132,7 +132,7 @@ def test_zsh_offers_members(tmp_path, beside):
     argv = [require("zsh"), "-fc", code]
     done = subprocess.run(argv, capture_output=True, text=True, check=True)
     assert done.stdout.split() == ["--", "web1", "web2", "db-1.x"]
-    for spec in ("'*-node[only this member answers]:node:_serfctl_members'",
+    for spec in ("'*-node[only this member answers]:member:_serfctl_members'",
                  "'*:argument:_serfctl_members'"):  # fmt: skip
         assert spec in SHELLS["zsh"]
 
@@ -155,8 +155,8 @@ def test_descriptions_for_zsh_keep_apostrophes_and_colons(tmp_path):
     argv = [require("zsh"), "-fc", code]
     done = subprocess.run(argv, capture_output=True, text=True, check=True)
     assert done.stdout.splitlines()[1:3] == [
-        r"-rpc-addr[where the agent listens, or unix\:PATH]:host\:port:",
-        "-rpc-auth[the agent's rpc_auth]:token:",
+        r"-rpc-addr[where the daemon listens, or unix\:PATH]:host\:port:",
+        "-rpc-auth[the daemon's rpc_auth]:token:",
     ]
 
 

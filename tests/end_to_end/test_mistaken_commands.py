@@ -37,7 +37,7 @@ MISTAKES = [
     ("force-leave web1", 0, "Note: web1 was alive, and rejoins"),
     ("force-leave old", 0, "Note: old had already left; -prune"),
     ("force-leave {web2}", 0, "Note: pass the name of the member at that address: web2"),
-    ("help stop", 1, "Did you mean leave (this agent) or force-leave"),
+    ("help stop", 1, "Did you mean leave (this member) or force-leave"),
     ("help list", 1, "Did you mean members?"),
     ("help logs", 1, "Did you mean monitor"),
     ("help membres", 1, "Did you mean members?"),

@@ -50,7 +50,7 @@ def _move(given: Parsed) -> str:
     name = given.text("move")
     to = given.text("to")
     if not (name and to):
-        raise Misuse("A move needs both -move NAME and -to NODE.")
+        raise Misuse("A move needs both -move NAME and -to MEMBER.")
     timeout = given.seconds("timeout", MOVE_TIMEOUT)
     if timeout < 1e-3:
         raise Misuse("-timeout is how long to wait for the move: it must be longer than 0.")

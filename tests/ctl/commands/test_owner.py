@@ -55,7 +55,7 @@ def test_a_move_says_when_it_would_be_undone_or_why_it_has_failed(owner):
     [
         (["-move=backup"], "needs both"),
         (["-to=db2"], "needs both"),
-        (["backup"], "pass -move NAME -to NODE"),
+        (["backup"], "pass -move NAME -to MEMBER"),
         (["-move=backup", "-to=db2", "-timeout=0"], "longer than 0"),
     ],
 )
