@@ -185,7 +185,7 @@ def test_the_search_lists_the_manual_before_the_specification_and_the_changelog(
 @pytest.mark.parametrize(
     ("word", "best", "also"),
     [
-        ("once", "docs/concepts/once.html", "docs/plugins/runner.html"),
+        ("once", "docs/concepts/once.html", "docs/guides/sending-events.html"),
         ("member-down", "docs/guides/alerts.html", "docs/plugins/script.html"),
     ],
 )
