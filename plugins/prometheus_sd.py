@@ -41,6 +41,7 @@ class Plugin(FilePlugin):
         """The table [plugins.prometheus_sd]."""
 
         _is_for_monitoring: ClassVar[bool] = True
+        _has_launcher: ClassVar[bool] = True
 
         statuses: Annotated[
             tuple[Literal["alive", "leaving", "left", "failed"], ...], Meta(min_length=1)

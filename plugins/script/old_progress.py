@@ -44,7 +44,8 @@ class OldProgress:
         """
         progress = self._read()
         occurrence = sum(other.script == run.script for other in earlier)
-        common = ascii((key, run.script, occurrence, run.event, run.variables)).encode()
+        variables = run.script_event.naming_variables
+        common = ascii((key, run.script, occurrence, run.event, variables)).encode()
         names = (sha256(common + part).hexdigest()[:32] for part in run.parts)
         return [_record_in(progress, name, digest(run.script)) for name in names]
 

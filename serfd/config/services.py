@@ -1,14 +1,13 @@
 """An instance of a service, as a table [services.ID] declares it or a program registers it."""
 
-import re
 from collections.abc import Mapping
-from ipaddress import ip_address
 from typing import Any, Literal
 
 from serfd.base.text import is_printable
 from serfd.config.checks import CheckSettings
 from serfd.config.durations import Seconds
 from serfd.config.instance_fields import InstanceFields, later_values, texts_in
+from serfd.config.value_checks import is_service_address
 
 _NO_STATUS: Any = "".join(("crit", "ical"))
 """Equal to "critical", but another object than the one that decoding gives. So a status that is
@@ -75,12 +74,3 @@ class ServiceSettings(
         found = [(f":{n}" if len(listed) > 1 else "", check) for n, check in enumerate(listed, 1)]
         found += [(f":{name}", check) for name, check in named.items()]
         return [(check.id or f"service:{instance}{end}", check) for end, check in found]
-
-
-def is_service_address(text: str) -> bool:
-    """Whether this is an IP address or a host name that others can connect to."""
-    try:
-        return not ip_address(text).is_unspecified and "%" not in text
-    except ValueError:
-        name = r"(?![0-9.]+$)[\w-]{1,63}(\.[\w-]{1,63})*\.?"
-        return len(text) <= 253 and re.fullmatch(name, text, re.ASCII) is not None

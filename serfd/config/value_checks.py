@@ -3,7 +3,7 @@
 import binascii
 import re
 from collections.abc import Collection, Sequence
-from ipaddress import IPv4Network, IPv6Network, ip_network
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import TypeAlias
 
 from serfd.base.address import SOCKET_PATH_MAX
@@ -115,3 +115,12 @@ def decode_key(text: str, *, what: str) -> bytes:
     if len(key) not in KEY_SIZES:
         raise ValueError(f"{what} holds {len(key)} bytes, expected 16, 24 or 32; {_KEYGEN}")
     return key
+
+
+def is_service_address(text: str) -> bool:
+    """Whether this is an IP address or a host name that others can connect to."""
+    try:
+        return not ip_address(text).is_unspecified and "%" not in text
+    except ValueError:
+        name = r"(?![0-9.]+$)[\w-]{1,63}(\.[\w-]{1,63})*\.?"
+        return len(text) <= 253 and re.fullmatch(name, text, re.ASCII) is not None

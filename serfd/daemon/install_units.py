@@ -3,15 +3,37 @@
 import os
 import shlex
 import subprocess
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+import serfd
 from serfd.base.errors import SerfdError
 from serfd.base.installation import is_debian_package
 from serfd.daemon.packaged_unit import has_systemd
+from serfd.system.run_as.commands import launcher_command, library_folders
 from serfd.system.storage import atomic_file
+from serfd.system.storage.other_writers import OtherWriters
 
 UNIT_DIR = Path("/etc/systemd/system")
+
+
+def safe_launcher() -> list[str]:
+    """Return the launcher's command for its unit; or warn, if others could make root run code.
+
+    The launcher makes the same check at each run, but by then it has run that code.
+    """
+    others = OtherWriters()
+    libraries = os.path.dirname(os.__file__), os.path.dirname(serfd.__file__)
+    try:
+        verdicts = [others.of(path) for path in (sys.executable, sys.prefix, *library_folders())]
+        verdicts += [others.of(path, with_contents=True) for path in libraries]
+    except OSError as error:
+        verdicts = [str(error)]
+    why = next(filter(None, verdicts), "")
+    if why:
+        print(f"serfd: the units for run_as are left out, because {why}", file=sys.stderr)
+    return [] if why else launcher_command()
 
 
 def install_units(units: Mapping[str, str]) -> str:
@@ -35,6 +57,10 @@ def install_units(units: Mapping[str, str]) -> str:
         _systemctl("daemon-reload")
         if _is_serfd_active():
             _systemctl("start", "serfd-tmp.service")  # so that even the next restart keeps /tmp
+            # So that `run_as` needs only a reload. The unit may be masked.
+            subprocess.call(
+                ["systemctl", "start", "serfd-run-as.socket"], stderr=subprocess.DEVNULL
+            )
     return "".join(lines)
 
 

@@ -38,7 +38,7 @@ def test_the_unit_escapes_the_path_of_the_program():
 def test_all_files_are_found_in_an_installed_wheel(wheel: Path) -> None:
     assert package_files.bundled_plugins() == str(wheel / "bundled_plugins")
     assert package_files.example_config() == (ROOT / "conf" / "serfd.toml").read_text()
-    units = package_files.units("/my env/serfd")
+    units = package_files.units("/my env/serfd", ["/my env/python", "start.py"])
     assert units.keys() == {path.name for path in (ROOT / "packaging/systemd").iterdir()}
     assert '    "/my env/serfctl" maint -enable' in units["serfd-drain.service"]
     assert (wheel / "packaged/templates/haproxy.cfg.j2").is_file()

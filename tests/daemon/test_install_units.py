@@ -11,7 +11,8 @@ from serfd.daemon import install_units, packaged_unit
 from serfd.daemon.main import main
 
 PROGRAM = "/opt/a/bin/serfd"
-UNITS = package_files.units(PROGRAM)
+LAUNCHER = ["/opt/a/bin/python", "start.py"]
+UNITS = package_files.units(PROGRAM, LAUNCHER)
 
 
 @pytest.fixture(autouse=True)
@@ -19,6 +20,8 @@ def folder(tmp_path, monkeypatch):
     monkeypatch.setattr(install_units, "UNIT_DIR", tmp_path)
     monkeypatch.setattr(packaged_unit, "_SYSTEMD_DIR", str(tmp_path / "missing"))
     monkeypatch.setattr(sys, "argv", [PROGRAM, "--install-units"])
+    monkeypatch.setattr(install_units, "launcher_command", lambda: LAUNCHER)
+    monkeypatch.setattr(install_units.OtherWriters, "of", lambda *_, **__: "")
     return tmp_path
 
 
@@ -41,6 +44,13 @@ def test_a_renewal_keeps_the_previous_text_and_a_second_call_changes_nothing(fol
     assert capsys.readouterr().out.count(": is up to date\n") == len(UNITS)
     assert (folder / "serfd.service").read_text() == UNITS["serfd.service"]
     assert (folder / "serfd.service.old").read_text() == "# edited"
+
+
+def test_an_installation_that_others_can_change_gets_no_launcher(folder, monkeypatch, capsys):
+    monkeypatch.setattr(install_units.OtherWriters, "of", lambda *_, **__: "/opt/a is ada's")
+    assert main() == EXIT_DONE
+    assert "units for run_as are left out, because /opt/a is ada's" in capsys.readouterr().err
+    assert {path.name for path in folder.iterdir()} == package_files.units(PROGRAM).keys()
 
 
 def test_a_masked_unit_stays_masked(folder, capsys):

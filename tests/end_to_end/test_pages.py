@@ -19,7 +19,7 @@ ELSEWHERE = {
     "start/install.md": "systemd/conftest.py, system/test_walk_through.py; pip and the service",
     "operate/migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
     "operate/logs.md": "systemd/test_logs.py",
-    "operate/permissions.md": "systemd/test_permissions.py",
+    "operate/permissions.md": "systemd/test_permissions.py, systemd/test_run_as.py",
     "guides/containers.md": "systemd/test_containers.py; DNS: system/test_containers.py",
     "guides/recipes.md": "systemd/test_recipes.py",
     "guides/sending-events.md": "end_to_end/test_choosing_hosts.py",

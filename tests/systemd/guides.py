@@ -39,7 +39,7 @@ systemctl stop serfd
 systemctl disable --now haproxy nginx serfd-drain
 systemctl stop web worker prometheus-alertmanager
 cd /etc/systemd/system
-rm -rf /etc/serfd web.service worker.service report.service deploy@.service nginx-check.service
+rm -rf /etc/serfd web.service worker.service deploy@.service
 tar -xf /srv/before.tar -C /etc
 serfctl permissions -install
 """

@@ -56,8 +56,7 @@ def test_balancing_with_nginx(hosts: Hosts) -> None:
     assert "confirmed by host1" in log, log
 
     balancer.run("echo 'nonsense;' >> /etc/serfd/nginx.conf.j2")
-    balancer.until("journalctl -u nginx-check | grep 'unknown directive'")
-    balancer.until("serfctl status | grep nginx-check")
+    balancer.until("serfctl status | xargs -d '\\n' | tr -s ' ' | grep 'unknown directive'")
     balancer.fails("grep nonsense /etc/nginx/nginx.conf")
 
 

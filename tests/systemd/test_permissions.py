@@ -5,11 +5,9 @@ import json
 import pytest
 
 from tests.systemd.machines import PROGRAMS, Machine
-from tests.systemd.units import documented
 
 pytestmark = pytest.mark.interop(*PROGRAMS)
 
-PAGE = "operate/permissions.md"
 AS_SERFD = "setpriv --reuid serfd --regid serfd --clear-groups systemctl --no-ask-password"
 UNIT = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=true\nExecReload=true\n"
 JOB = "[plugins.runner.jobs.it]\nunsigned = true\n"
@@ -64,18 +62,9 @@ def test_an_error_names_the_command_which_then_mends_it(one: Machine) -> None:
     one.run(f"grep -w one '{folder}/hosts'; serfctl run it")
 
 
-def test_the_pages_script_sends_mail_where_sendmail_cannot(one: Machine) -> None:
-    one.write("/usr/local/bin/mail-root", documented(PAGE, "sh", "smtp://"))
-    one.configure('event_handlers = ["user=mail-root", "user=sendmail root || touch refused"]')
-    one.run("chmod 755 /usr/local/bin/mail-root; systemctl start exim4 serfd")
-    one.run("serfctl event alarm 'first\n.\nlast'")  # in SMTP, a lone dot would end the mail
-    one.until("test -e /var/lib/serfd/refused && grep -x last /var/mail/mail")
-    assert "Subject: user, seen by one" in one.run("cat /var/mail/mail; systemctl stop exim4")
-
-
-def test_a_handler_runs_a_command_as_root_through_the_pages_unit(one: Machine) -> None:
-    one.write("/etc/systemd/system/promote.service", documented(PAGE, "ini", "oneshot"))
-    one.write("/usr/local/bin/promote", "#!/bin/sh\nid -un > /srv/promoted\n")
+def test_a_handler_runs_a_command_as_root_through_a_unit(one: Machine) -> None:
+    unit = "[Service]\nType=oneshot\nExecStart=sh -c 'id -un > /srv/promoted'\n"
+    one.write("/etc/systemd/system/promote.service", unit)
     one.configure('event_handlers = ["user=systemctl start promote"]')
-    one.run("chmod 755 /usr/local/bin/promote; systemctl start serfd; serfctl event promote")
+    one.run("systemctl start serfd; serfctl event promote")
     one.until("grep -x root /srv/promoted")

@@ -84,7 +84,7 @@ class JobSchedule:
         # All members give the same id to the same occurrence, so `at_once` works for timers too.
         identity = sha256(f"{name} at {at:.0f}".encode()).hexdigest()[:16]
         if job.once or job.selects(self.agent.me):
-            run = Run(identity, name, job, job.argv({}), ended, date=at)
+            run = Run(identity, name, job, {}, ended, date=at)
             self.runs.add(run)
             self.dispatcher.begin(run)
         else:

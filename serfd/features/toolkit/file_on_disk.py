@@ -19,6 +19,7 @@ from twisted.internet.defer import Deferred, ensureDeferred, succeed
 
 from serfd.features.toolkit.file_settings import FileSettings
 from serfd.plugin_host.api.plugin_agent import PluginAgent
+from serfd.system.handlers.file_commands import NEW, helper_file
 from serfd.system.storage import atomic_file
 from serfd.system.storage.disk_deadline import DiskDeadline
 from serfd.system.storage.writer import eagerly
@@ -120,7 +121,7 @@ class FileOnDisk:
 
     def marker_of(self, path: str) -> str:
         """Return the path of the marker for the file with this real path."""
-        return _beside(path, self._agent.plugin, "reload-due")
+        return helper_file(path, self._agent.plugin, "reload-due")
 
     async def install(
         self,
@@ -136,7 +137,7 @@ class FileOnDisk:
         If the settings have a `check` command, `check` first gets the path of a file with the new
         content, and raises to refuse it. Raises that error or OSError.
         """
-        beside = _beside(path, self._agent.plugin, "tmp")
+        beside = helper_file(path, self._agent.plugin, NEW)
         marker = self.marker_of(path) if settings.reload else ""
         outcome = None
         try:
@@ -184,12 +185,6 @@ def content_of(path: str) -> bytes | None:
             return file.read()
     except FileNotFoundError:
         return None
-
-
-def _beside(path: str, plugin: str, kind: str) -> str:
-    """Return the path of a hidden helper file beside `path`, which `*.conf` does not match."""
-    folder, name = os.path.split(path)
-    return os.path.join(folder, f".{name}.serfd-{plugin}.{kind}")
 
 
 def _found(target: str) -> tuple[str, bool]:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from math import inf
 
+from serfd.base.denials import run_as_hint
 from serfd.base.limits import Backoff
 from serfd.config.commands import Command
 from serfd.features.toolkit.file_digest import digests_in
@@ -23,8 +24,10 @@ from serfd.features.toolkit.runs import Runs
 from serfd.features.toolkit.shared_reloads import SharedReloads, Sharer
 from serfd.features.toolkit.verifier import Verifier, VersionQuestion
 from serfd.plugin_host.api.plugin_agent import PluginAgent
+from serfd.system.run_as.commands import Launch
 from serfd.system.subprocesses.command import argv_of
 from serfd.system.subprocesses.process import as_one_line, last_lines
+lazy from serfd.system.run_as import requests
 
 RELOAD_RETRY = Backoff(first=1.0, longest=60.0)
 """The growing pauses, in seconds, before a file's failed `reload` command is run again."""
@@ -60,7 +63,7 @@ class FilePrograms:
         self._write_deadline = -inf
         self._reloads = self._agent.shared(SharedReloads)
         self._sharer = Sharer(
-            lambda: argv_of(self._settings().reload),
+            lambda: (self._settings().run_as, *argv_of(self._settings().reload)),
             # The run under way or the planned one, whichever should have written it later.
             lambda: max(
                 self._write_deadline, self._runs.begins_by + self._settings().check_timeout
@@ -99,7 +102,7 @@ class FilePrograms:
 
     async def check(self, settings: FileSettings, path: str) -> None:
         """Run the `check` command on the new file at `path`. Raises ProgramError or OSError."""
-        await self._run("check", settings.check, settings.check_timeout, path)
+        await self._run("check", settings.check, settings.run_as, settings.check_timeout, path)
 
     def make_reload_due(self, settings: FileSettings, content: bytes, *, is_new: bool) -> None:
         """Make the reload due, because a run with these settings has written the file.
@@ -124,7 +127,7 @@ class FilePrograms:
         before = await self._disk.content_hash(settings.target)
         # The file is written, so no other file's reload need wait for it.
         self._write_deadline = -inf
-        run = partial(self._run, "reload", settings.reload)
+        run = partial(self._run, "reload", settings.reload, settings.run_as)
         try:
             await self._reloads.reload(self._sharer, agent.reactor, run, settings.reload_timeout)
         except (ProgramError, OSError) as error:
@@ -167,17 +170,22 @@ class FilePrograms:
             self._runs.repeat()
 
     async def _run(
-        self, what: str, command: Command, timeout: float, path: str | None = None
+        self, what: str, command: Command, user: str, timeout: float, path: str | None = None
     ) -> None:
         """Run the `check` or `reload` command; if it fails, log its output and raise."""
-        result = await self._agent.run(argv_of(command, path), timeout=timeout)
+        launch = Launch(argv_of(command, path))
+        if user:
+            request = requests.for_file(self._agent.plugin, user, what, command)
+            launch = self._agent._launch_as(user, request, launch)
+        result = await self._agent.run(launch.argv, stdin=launch.stdin, timeout=timeout)
         if result.status == 0 and not result.timed_out:
             return
         lines = list(last_lines(result.stdout + result.stderr))
         for line in lines:
             self._agent.logger.error("%s: %s: %s", self._settings().target, what, line)
         how = f"not finished after {timeout:g} s" if result.timed_out else result.status_text
-        raise ProgramError(f"its {what} failed: {how}", lines)
+        hint = "" if user else run_as_hint(result.stderr)
+        raise ProgramError(f"its {what} failed: {how}{hint}", lines)
 
 
 def _digest_of(content: bytes) -> str:

@@ -13,6 +13,7 @@ from serfd.config.durations import Seconds
 from serfd.features.toolkit.common_settings import common_settings
 from serfd.features.toolkit.runs import WAIT, WAIT_MAX
 from serfd.features.toolkit.verifier import url_in
+from serfd.system.handlers.file_commands import CHECK_TIMEOUT, RELOAD_TIMEOUT
 from serfd.system.subprocesses.command import argv_of
 
 
@@ -24,6 +25,9 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
 
     _is_for_names: ClassVar[bool] = False
     """True in the plugin `hosts`, whose file leads from each name to the host, running or not."""
+
+    _has_launcher: ClassVar[bool] = False
+    """True in the bundled plugins, whose tables the launcher of `run_as` knows how to read."""
 
     target: str
     """The file to write, an absolute path."""
@@ -51,14 +55,17 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     check: Command = ()
     """A program to check a new file, `{}`; if it fails, the old file stays."""
 
-    check_timeout: Seconds = Seconds(10.0)
+    check_timeout: Seconds = CHECK_TIMEOUT
     """The `check` program fails, and `verify` has no answer, if it takes longer than this."""
 
     reload: Command = ()
     """A program to run after the file has changed, and again until it succeeds."""
 
-    reload_timeout: Seconds = Seconds(30.0)
+    reload_timeout: Seconds = RELOAD_TIMEOUT
     """The `reload` program fails if it takes longer than this."""
+
+    run_as: str = ""
+    """Run `check` and `reload` as this user, outside serfd's sandbox. Only in bundled plugins."""
 
     verify: Command = ()
     """A URL or a program that shows the digest of the file that the running program uses."""
@@ -87,6 +94,8 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
             raise ValueError("check_timeout and reload_timeout must be longer than 0")
         if self.check and not any("{}" in part for part in argv_of(self.check)):
             raise ValueError("check must contain {} in place of the new file's path")
+        if self.run_as and not (self.check or self.reload):
+            raise ValueError("run_as needs check or reload: serfd writes the file as its own user")
         url_in(self.verify)
         if not re.fullmatch("0?[0-7]{3}", self.mode):
             raise ValueError(f"mode is {self.mode!r}, expected three octal digits like '0644'")

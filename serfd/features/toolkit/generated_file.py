@@ -43,6 +43,7 @@ from serfd.features.toolkit.runs import Runs
 from serfd.features.toolkit.verifier import url_in
 from serfd.plugin_host.api.plugin_agent import PluginAgent
 from serfd.plugin_host.api.specs import hookimpl
+from serfd.system.permissions.kinds import Influence
 from serfd.system.permissions.needs import Needs
 from serfd.system.storage.full_disk import due_to_disk
 
@@ -309,8 +310,11 @@ class FilePlugin:
         if file.check:
             folder = os.path.dirname(os.path.realpath(file.target))
             needs.directory(folder, "checks a new file beside `target`")
-        needs.run(file.check, "runs `check`")
-        needs.run(file.reload, "runs `reload`")
+        if file.run_as:
+            needs._add(Influence(file.target, file.run_as), "has `run_as`")
+        else:
+            needs.run(file.check, "runs `check`")
+            needs.run(file.reload, "runs `reload`")
         if url_in(file.verify) is None:
             needs.run(file.verify, "runs `verify`")
 

@@ -20,7 +20,7 @@ class Sharer(NamedTuple):
     """One generated file, as the other files see it."""
 
     command: Callable[[], Sequence[str]]
-    """Returns its reload command, as a program with arguments."""
+    """Returns its `run_as`, followed by the program and the arguments of its reload command."""
     written_by: Callable[[], float]
     """Returns the time by which it should be written and checked; a past time if it is not due."""
     hurry: Callable[[], None]

@@ -8,6 +8,7 @@ from subprocess import CalledProcessError
 
 from twisted.python.failure import Failure
 
+from serfd.base.denials import run_as_hint
 from serfd.base.program_output import ProgramOutput
 from serfd.config.redaction import redacted
 from serfd.system.subprocesses.process import ProcessResult, last_lines
@@ -17,9 +18,9 @@ from serfd.system.subprocesses.quoted_arguments import without_arguments
 class ProgramFailed(CalledProcessError):
     """Its message has neither arguments nor output, because other members get a hook's error."""
 
-    def __init__(self, argv: Sequence[str], result: ProcessResult) -> None:
+    def __init__(self, argv: Sequence[str], result: ProcessResult, fix: str) -> None:
         super().__init__(result.status, argv, result.stdout, result.stderr)
-        self._ending = _ending(result)
+        self._ending = _ending(result) + (fix and run_as_hint(result.stderr, fix))
 
     def __str__(self) -> str:
         return f"{self.cmd[0]}: {self._ending}"
@@ -28,11 +29,16 @@ class ProgramFailed(CalledProcessError):
         return f"{type(self).__name__}({str(self)!r})"
 
 
-def check_result(result: ProcessResult, argv: Sequence[str]) -> ProcessResult | Failure:
-    """Return the result of a program that has succeeded, or else a `ProgramFailed`."""
+def check_result(
+    result: ProcessResult, argv: Sequence[str], fix: str = ""
+) -> ProcessResult | Failure:
+    """Return the result of a program that has succeeded, or else a `ProgramFailed`.
+
+    `fix` says how the program would get `run_as`; it is empty if the program has that already.
+    """
     if not _has_failed(result):
         return result
-    error = ProgramFailed(argv, result)
+    error = ProgramFailed(argv, result, fix)
     if lines := _last_lines(result, argv):
         error.__cause__ = ProgramOutput(*lines)
     # A traceback would hold the Deferred, which then seems to be kept for a later `await`.

@@ -32,13 +32,13 @@ from serfd.plugin_host.loading.installed_packages import (
     package_of,
 )
 from serfd.plugin_host.loading.mistakes import IMPORT_HOOKIMPL, advice_for, own_line
-from serfd.plugin_host.loading.other_writers import other_writers
 from serfd.plugin_host.loading.plugin_folders import (
     entries_of,
     libraries_hash,
     stamps_of,
 )
 from serfd.plugin_host.loading.traits import ORDINARY, Traits
+from serfd.system.storage.other_writers import other_writers
 lazy from serfd.config.load import OWN_TABLES
 
 _SERVED_BY = {

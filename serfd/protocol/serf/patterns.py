@@ -11,8 +11,9 @@ from contextlib import suppress
 from functools import cache, lru_cache
 from typing import Any
 
-from serfd.base.bounded import BoundedMap
-from serfd.base.limits import Bucket, Rates
+# The launcher of `run_as` needs no `CompileBudget`, and every node has imported these two.
+lazy from serfd.base.bounded import BoundedMap
+lazy from serfd.base.limits import Bucket, Rates
 lazy from serfd.protocol.serf.rust_regex import compile_rewritten, rewritten
 
 PATTERN_MAX = 1024

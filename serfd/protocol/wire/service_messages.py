@@ -14,7 +14,7 @@ from msgspec.structs import asdict, astuple
 from serfd.base.errors import WireError
 from serfd.base.text import is_printable
 from serfd.config.instance_fields import later_defaults, later_fields, later_values, texts_in
-from serfd.config.services import is_service_address
+from serfd.config.value_checks import is_service_address
 from serfd.events import HEALTHS, Service
 from serfd.protocol.wire.excerpts import (
     WHOLE_KEY,

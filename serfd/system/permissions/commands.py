@@ -88,7 +88,7 @@ def _of_program(
             else:
                 yield from needs_of(line, arguments)
         case "sudo" | "su" | "doas" | "pkexec" | "runuser", _:
-            yield Obstacle(f"{name} does not work under the unit: call systemctl without it")
+            yield Obstacle(f"{name} does not work under the unit: remove it, and set run_as")
         case "service" | "invoke-rc.d", [_, "status"]:
             pass
         case "service" | "invoke-rc.d", [unit, verb, *_] if verb in _VERBS:
@@ -105,7 +105,7 @@ def _of_program(
         case "docker" | "docker-compose" | "podman", _:
             yield Obstacle(
                 f"{name} needs the engine's socket, which amounts to root: "
-                "let a unit run the command, and start that unit with systemctl"
+                "set run_as, or let a unit run the command"
             )
         case _ if advice := restriction_of(program, words):
             yield Obstacle(advice)
@@ -131,7 +131,7 @@ def _of_systemctl(
         return
     verb, *units = plain
     if verb not in _VERBS:
-        yield Obstacle(f"polkit cannot limit `systemctl {verb}` to a unit: let a unit do it")
+        yield Obstacle(f"polkit cannot limit `systemctl {verb}` to a unit: set run_as")
         return
     for unit in units:
         name = _parts(unit if unit.endswith(_UNIT_TYPES) else f"{unit}.service", arguments)

@@ -93,6 +93,15 @@ class Obstacle(Struct, frozen=True):
     """Something that serfd needs, and that `serfctl permissions` cannot grant."""
 
     advice: str
+    is_of_command: bool = False
+    """Whether a command meets it, which `run_as` would take out of the unit."""
+
+
+class Influence(Struct, frozen=True):
+    """A file that serfd writes, for commands that have `run_as`. It needs no grant."""
+
+    path: str
+    user: str
 
 
 class Unknown(Struct, frozen=True):
@@ -101,7 +110,9 @@ class Unknown(Struct, frozen=True):
     name: str
 
 
-Permission: TypeAlias = Path | Capability | AddressFamily | Group | Engine | UnitVerb | Obstacle
+Permission: TypeAlias = (
+    Path | Capability | AddressFamily | Group | Engine | UnitVerb | Obstacle | Influence
+)
 
 
 def _expect(pattern: str, name: str, expected: str) -> None:

@@ -4,12 +4,15 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import TypeAlias
 
+from msgspec.structs import replace
+
 from serfd.system.permissions.kinds import (
     STATE_DIR,
     AddressFamily,
     Capability,
     Engine,
     Group,
+    Obstacle,
     Path,
     Permission,
     Unknown,
@@ -50,7 +53,10 @@ class Needs:
         `arguments` has a regular expression for each `{NAME}` in the name of a unit.
         """
         for permission in needs_of(command, arguments):
-            self._add(permission, reason)
+            is_obstacle = isinstance(permission, Obstacle)
+            self._add(
+                replace(permission, is_of_command=True) if is_obstacle else permission, reason
+            )
 
     def listen(self, address: str, reason: str, *, group: str = "") -> None:
         """Listen at `HOST:PORT`, or at `unix:PATH`, whose socket is given to `group`."""

@@ -20,6 +20,7 @@ from serfd.system.permissions.kinds import (
     Capability,
     Engine,
     Group,
+    Influence,
     Obstacle,
     Path,
     Pattern,
@@ -233,6 +234,8 @@ def _why_root(
             return f"{path} does, if a program that runs as root loads files from it"
         case Path(path) if _is_within(path, ("/etc",)) and path != "/etc/hosts":
             return f"{path} does, if a program that runs as root takes commands from it"
+        case Influence(path, user):
+            return f"whoever may write {path} may control commands that run as {user}"
         case Group(name) if name in _ROOT_GROUPS:
             return f"the members of the group {name} can become root"
         case Capability(name) if name in _ROOT_CAPABILITIES:

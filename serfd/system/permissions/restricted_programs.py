@@ -26,7 +26,7 @@ _ADVICE = {
     ),
     ("findmnt", "mount"): (
         "shows writable file systems as read-only under the unit: "
-        "let a unit of its own run the command, and start that unit with systemctl"
+        "set run_as, or let a unit of its own run the command"
     ),
     ("hostname",): (
         "keeps the name that the host had when serfd started: "
@@ -43,8 +43,8 @@ _ADVICE = {
     ("nft", "iptables", "ip6tables"): _capability("CAP_NET_ADMIN"),
     ("journalctl",): f"needs a group: {_add('SupplementaryGroups=systemd-journal')}",
     ("mail", "mailx", "bsd-mailx", "s-nail", "mutt", "sendmail", "exim", "exim4", "postdrop"): (
-        "cannot queue mail for Exim or Postfix under the unit: send it by SMTP instead, "
-        "as with `curl smtp://127.0.0.1` (docs/operate/permissions.md has a script)"
+        "cannot queue mail for Exim or Postfix under the unit: set run_as, "
+        "or send it by SMTP, as with `curl smtp://127.0.0.1`"
     ),
 }
 _FILE_READERS = ("ls", "du", "find", "stat", "test", "[", "[[", "cat", "head", "tail", "grep")

@@ -14,6 +14,7 @@ from serfd.system.permissions.kinds import (
     Capability,
     Engine,
     Group,
+    Influence,
     Obstacle,
     Path,
     Pattern,
@@ -27,6 +28,11 @@ HEADER = "Written by `serfctl permissions -install`, which replaces this file."
 DROP_IN = "/etc/systemd/system/serfd.service.d/permissions.conf"
 PODMAN_DROP_IN = "/etc/systemd/system/podman.socket.d/serfd-permissions.conf"
 RULES = "/etc/polkit-1/rules.d/60-serfd-permissions.rules"
+
+_RUN_AS = (
+    "With run_as, a script, a job, or a generated file's check and reload run as another user and "
+    "outside the unit: docs/operate/permissions.md"
+)
 
 _RULE = """\
 polkit.addRule(function(action, subject) {{
@@ -85,6 +91,8 @@ def warnings(plan: Plan) -> str:
         for permission, reasons in plan.granted.items()
         if isinstance(permission, Obstacle)
     ]
+    if any(isinstance(each, Obstacle) and each.is_of_command for each in plan.granted):
+        left.append(_RUN_AS)
     for path in map(shlex.quote, plan.only_for_root):
         left.append(f"only root can read {path}: run `chgrp {USER} {path} && chmod g+rX {path}`")
     if plan.unread_rules:
@@ -97,7 +105,10 @@ def unknown_programs(plan: Plan, user: str) -> str:
     lines = [f"{name}: {', and '.join(reasons)}" for name, reasons in plan.unknown.items()]
     title = f"Their needs are unknown; see that these work for the user {user}, under serfd's unit"
     if lines:
-        lines.append("If one of them writes to a file, declare the path with needed_permissions.")
+        lines.append(_RUN_AS)
+        lines.append(
+            "For any other that writes to a file, declare the path with needed_permissions."
+        )
     return _section(title, lines)
 
 
@@ -135,7 +146,7 @@ def _service_settings(permission: Permission) -> Iterator[str]:
             yield f"RestrictAddressFamilies={name}"
         case Group(name):
             yield f"SupplementaryGroups={name}"
-        case Engine() | UnitVerb() | Obstacle():
+        case Engine() | UnitVerb() | Obstacle() | Influence():
             pass
 
 

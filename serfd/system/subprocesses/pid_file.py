@@ -11,8 +11,9 @@ import math
 import os
 import signal
 import time
+from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -72,6 +73,14 @@ class Program(NamedTuple):
 class PidFiles:
     """Reads and writes pid files on disk, at each call and without a cache."""
 
+    def __init__(self) -> None:
+        self._reserved: set[str] = set()
+
+    def reserve(self, file: str) -> Callable[[], None]:
+        """Let a file's program count as running before its id is known; return what ends that."""
+        self._reserved.add(file)
+        return partial(self._reserved.discard, file)
+
     def remember(self, file: str, pid: int, timeout: float | None) -> None:
         """Note a program that has just started."""
         write(Path(file), Program.started(pid, timeout))
@@ -101,6 +110,8 @@ class PidFiles:
         A file that cannot be read counts as missing. Otherwise a member whose state directory
         belongs to another user would hold leases, and could neither start nor stop anything.
         """
+        if file in self._reserved:
+            raise BlockingIOError(errno.EAGAIN, "it is still running")
         try:
             program = self.last(file)
         except OSError as error:

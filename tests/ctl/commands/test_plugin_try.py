@@ -183,3 +183,18 @@ def test_wrong_arguments_are_explained(run, tmp_path, monkeypatch, argv, error):
     code, out, err = run("plugin", *argv.split())
     assert (code, out) == (1, "")
     assert error in err
+
+
+@pytest.mark.slow
+def test_it_runs_the_jobs_of_a_configuration_as_the_caller_and_says_so(tried, tmp_path):
+    (tmp_path / "a.toml").write_text(
+        'plugins.runner.jobs.a = { run_as = "bin", command = ["echo", "ran"] }\n'
+        'plugins.runner.jobs.b = { cron = "@reboot", command = ["touch", "scheduled"] }'
+    )
+    hook = "@hookimpl\nasync def member_leave(agent): print((await agent.run_job('a')).stdout)"
+    done = tried(hook, "-config=a.toml")
+    assert (done.returncode, done.stderr) == (0, "")
+    assert "b'ran\\n'" in done.stdout
+    assert "run_as has no effect in a simulation" in done.stdout
+    assert "cannot write" not in done.stdout
+    assert not (tmp_path / "scheduled").exists()

@@ -36,7 +36,7 @@ class Programs:
         self.result: ProcessResult | None = None
         """The result of every program; if None, the test fires the Deferred of each."""
 
-    def run(self, argv, *, timeout):
+    def run(self, argv, *, timeout, stdin=b""):
         result = self.result
         if result is not None:
             return deferLater(self._reactor, 0, lambda: result)

@@ -26,7 +26,7 @@ class Files:
         cluster.run(2)
         self.at_start, self.reloads = self.reloads, []
 
-    def _run(self, argv, *, timeout):
+    def _run(self, argv, *, timeout, stdin=b""):
         if argv[0] == "check":
             return self.check()
         self.timeout = timeout

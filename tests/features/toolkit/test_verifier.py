@@ -34,7 +34,7 @@ class Program:
         """Returns how `verify` ends, or a Deferred that fails or hangs."""
         self.reloads = []
 
-    def _run(self, argv, *, timeout):
+    def _run(self, argv, *, timeout, stdin=b""):
         if argv[0] in VERIFY:
             return self._end_soon(self.answer())
         self.reloads.append(self.agent.reactor.seconds())

@@ -37,7 +37,7 @@ class Runner(Plugin):
         """Note that the last program ends now, because its machine fails."""
         self.spans[-1][1] = self._agent.reactor.seconds()
 
-    def _pretend(self, argv, *, timeout, output_max, pid_file=None):
+    def _pretend(self, argv, *, timeout, output_max, stdin=b"", pid_file=None):
         clock = self._agent.reactor
         began = clock.seconds()
         span = [began, began + JOB_TIME]

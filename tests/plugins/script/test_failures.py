@@ -157,10 +157,11 @@ def test_a_file_in_handlers_dir_is_named_in_full(serf_cluster, handler, tmp_path
         ("user", "Read-only file system", True, 1),
         ("query", "open /srv/log: read-only file system", True, 1),
         ("user", "Read-only file system", False, 0),
-        ("user", "Permission denied", True, 0),
+        ("user", "Permission denied", True, 1),
+        ("user", "No such file or directory", True, 0),
     ],
 )
-def test_a_read_only_path_under_systemd_gets_its_remedy(
+def test_a_lack_of_permission_under_systemd_gets_its_remedy(
     serf_cluster, monkeypatch, caplog, event, output, is_under_systemd, remedies
 ):
     monkeypatch.delenv("INVOCATION_ID", raising=False)
@@ -171,4 +172,4 @@ def test_a_read_only_path_under_systemd_gets_its_remedy(
     with cluster.errors_allowed():
         cluster.user_event("write")
         cluster.query("write")
-    assert caplog.text.count("exit status 2; if serfd's systemd unit") == remedies
+    assert caplog.text.count("exit status 2; if it needs more than serfd's user") == remedies

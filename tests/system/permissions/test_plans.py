@@ -351,3 +351,19 @@ def test_with_that_polkit_a_strict_installation_fails_until_the_operator_has_see
     pkla.write_text(f"[serfd]\nIdentity=unix-user:{USER.pw_name}\n")
     report = installed(site.plan(BALANCER), site.machine, is_strict=True)
     assert report.endswith("Nothing had to be changed.\n")
+
+
+def test_a_command_with_run_as_needs_nothing_and_one_without_is_pointed_to_it(site):
+    tables = """
+        plugins.script = { RUN_AS handlers = ["nft list ruleset; systemctl reload a"] }
+        plugins.runner.jobs.a = { RUN_AS every = "1h", command = ["sudo", "backup"] }
+    """
+    assert "With run_as, a script, a job" in site.shown(tables.replace("RUN_AS", ""))
+    assert site.shown(tables.replace("RUN_AS", 'run_as = "root",')) == ""
+
+
+def test_a_generated_file_with_run_as_needs_no_rule_and_still_amounts_to_root(site):
+    shown = site.shown(f'{BALANCER}run_as = "root"')
+    assert "polkit" not in shown
+    assert 'ReadWritePaths="-/etc/haproxy' in shown
+    assert "haproxy.cfg may control commands that run as root" in shown

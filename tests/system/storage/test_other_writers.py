@@ -23,7 +23,7 @@ chmod 777 host/volume
 bind() { mount --bind "$1" "my plugins"; mount -o "remount,bind,$2" "my plugins"; }
 """
 ASK = (
-    "import pathlib, serfd.plugin_host.loading.other_writers as module; "
+    "import pathlib, serfd.system.storage.other_writers as module; "
     "print(module.other_writers(pathlib.Path('/run/my plugins/a.py')))"
 )
 HIDDEN = "chmod 750 host;"
@@ -82,6 +82,6 @@ def test_a_read_only_root_is_no_volume(tmp_path):
     mount -t tmpfs -o mode=755 none {tmp_path}; cd {tmp_path}
     mkdir -p proc "run/my plugins"; chmod 777 "run/my plugins"
     mount --rbind /proc proc; mount -o remount,ro .
-    "$0" -c "import os, serfd.plugin_host.loading.other_writers; os.chroot('.'); $1"
+    "$0" -c "import os, serfd.system.storage.other_writers; os.chroot('.'); $1"
     """
     assert in_namespace(script).stdout.startswith(f"{OPEN} where that file system is writable")

@@ -1,6 +1,7 @@
 """Finds out whether other users can change code that this process is about to run.
 
 serfd refuses a plugin in `drop_in_dir` if they can, since they could then run code as serfd's user.
+The launcher of `run_as` asks the same about all that it reads and runs, at each run.
 """
 
 import errno
@@ -12,48 +13,53 @@ import stat
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
-from pathlib import Path
+lazy from pathlib import Path
 
 from serfd.base.user_files import user_name
-from serfd.plugin_host.loading.mounts import Mounts
+lazy from serfd.system.storage.mounts import Mounts
 
 _LINKS_MAX = 40
 """The most symbolic links in one path, as in Linux."""
-_ACCESS_LIST = "system.posix_acl_access"
+ACCESS_LIST = "system.posix_acl_access"
 
 
-def other_writers(path: Path) -> str:
+def other_writers(path: "Path") -> str:
     """Return which other user can change a file or a folder, and the command that ends this.
 
     The result is empty if only root and this process's user can. All files in a folder count, and
     so do the directories above the path, where it could be replaced. A container's read-only volume
     is safe, whatever its owners and modes. Raises OSError.
     """
-    search = _Search(Path(os.path.realpath(path.parent)))
-    return next(filter(None, search.verdicts(path.absolute())), "")
+    return OtherWriters().of(str(path.absolute()), with_contents=True)
 
 
-class _Search:
+class OtherWriters:
     """Examines each file and directory once, however many paths lead through it."""
 
-    def __init__(self, folder: Path) -> None:
-        """`folder` contains the plugin. It must not be open to others, even if it is sticky."""
+    def __init__(self, trusted_user: int = 0) -> None:
+        """Trust this user, besides root and this process's own."""
         # In a container, the owner of `/` may have another number than 0.
-        self._trusted_users = {0, os.geteuid(), os.stat("/").st_uid}
-        self._folder = folder
-        self._passed: set[Path] = set()
+        self._trusted_users = {0, os.geteuid(), os.stat("/").st_uid, trusted_user}
+        self._passed: dict[tuple[str, bool], str] = {}
         self._shared_groups: dict[int, bool] = {}
 
-    def verdicts(self, path: Path) -> Iterator[str]:
+    def of(self, path: str, *, with_contents: bool = False) -> str:
+        """Return what `other_writers` does for an absolute path. Raises OSError."""
+        return next(filter(None, self._verdicts(path, with_contents=with_contents)), "")
+
+    def _verdicts(self, path: str, *, with_contents: bool) -> Iterator[str]:
         """Yield who else can change each thing on the way to `path` and in it; "" for nobody."""
+        *_, folder = passed(os.path.dirname(path))
         links = [path]
         targets = list[str]()
         seen = set[str]()
         while links or targets:
             if not targets:
-                *above, real = _passed(links.pop())
-                yield from map(self._on_the_way, above)
-                targets.append(str(real))
+                *above, real = passed(links.pop())
+                # Others cannot replace an entry of a sticky directory, such as /tmp, but they can
+                # add one. So the path's own folder must not be open to them.
+                yield from (self._on_the_way(each, may_be_sticky=each != folder) for each in above)
+                targets.append(real)
             target = targets.pop()
             if target in seen:
                 continue
@@ -63,21 +69,20 @@ class _Search:
             except FileNotFoundError, PermissionError:  # just removed, or we cannot run it
                 continue
             yield self._writers(target, status, may_be_sticky=False)
-            if stat.S_ISDIR(status.st_mode):
+            if with_contents and stat.S_ISDIR(status.st_mode):
                 # Root's __pycache__ may be closed to us. Editors' locks are links to nowhere.
                 with suppress(PermissionError), os.scandir(target) as entries:
                     for entry in entries:
                         if not entry.is_symlink():
                             targets.append(entry.path)
-                        elif Path(entry.path).exists():
-                            links.append(Path(entry.path))
+                        elif os.path.exists(entry.path):
+                            links.append(entry.path)
 
-    def _on_the_way(self, path: Path) -> str:
-        if path in self._passed:
-            return ""
-        self._passed.add(path)
-        # Others cannot replace an entry of a sticky directory, such as /tmp, but they can add one.
-        return self._writers(str(path), path.lstat(), may_be_sticky=path != self._folder)
+    def _on_the_way(self, path: str, *, may_be_sticky: bool) -> str:
+        key = path, may_be_sticky
+        if key not in self._passed:
+            self._passed[key] = self._writers(path, os.lstat(path), may_be_sticky=may_be_sticky)
+        return self._passed[key]
 
     def _writers(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
         """Judge a file by its owner and mode, and if those admit others, also by its mount."""
@@ -103,10 +108,10 @@ class _Search:
         return ""
 
     @cached_property
-    def _mounts(self) -> Mounts:
+    def _mounts(self) -> "Mounts":
         return Mounts()
 
-    def _keeps_others_out(self, directory: Path) -> bool:
+    def _keeps_others_out(self, directory: "Path") -> bool:
         """Whether only trusted users can reach what lies below a directory."""
         try:
             status = directory.stat()
@@ -125,6 +130,8 @@ class _Search:
         if stat.S_ISLNK(mode) or (may_be_sticky and mode & stat.S_ISVTX):
             return ""
         if mode & stat.S_IWOTH or (mode & stat.S_IWGRP and self._is_shared(path, status.st_gid)):
+            if mode & stat.S_ISVTX and stat.S_ISDIR(mode):
+                return f"{path} is writable by others; choose another directory"
             return f"{path} is writable by others; run chmod go-w {shlex.quote(path)}"
         return ""
 
@@ -134,7 +141,7 @@ class _Search:
         Many systems give each user a group of their own, and make new files writable for it.
         """
         with suppress(OSError):
-            if _ACCESS_LIST in os.listxattr(path):  # the group's bits stand for all its entries
+            if ACCESS_LIST in os.listxattr(path):  # the group's bits stand for all its entries
                 return True
         if group not in self._shared_groups:
             members = _members_of(group)
@@ -143,23 +150,28 @@ class _Search:
         return self._shared_groups[group]
 
 
-def _passed(path: Path) -> Iterator[Path]:
+def passed(path: str) -> Iterator[str]:
     """Yield each directory and link that the kernel passes to open a path, and last its target."""
-    place = Path("/")
-    parts = list(path.parts)
+    place = "/"
+    parts = _parts(path)
     links = 0
     while parts:
-        entry = Path(os.path.normpath(place / parts.pop(0)))
-        if not entry.is_symlink():
+        entry = os.path.normpath(os.path.join(place, parts.pop(0)))
+        if not os.path.islink(entry):
             place = entry
         else:
             links += 1
             if links > _LINKS_MAX:
-                raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
-            parts[:0] = entry.readlink().parts
+                raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
+            parts[:0] = _parts(os.readlink(entry))
         if parts:
             yield entry
     yield place
+
+
+def _parts(path: str) -> list[str]:
+    names = [name for name in path.split("/") if name not in ("", ".")]
+    return ["/", *names] if path.startswith("/") else names
 
 
 def _members_of(group: int) -> set[int]:

@@ -1,0 +1,75 @@
+"""The launcher: as root, serves the one request of the connection that is its standard input.
+
+Its reply is a line with the program's status, or with `REFUSED` and the reason. Its standard error
+is its log.
+"""
+
+import _socket as socket
+import os
+import signal
+from collections.abc import Sequence
+from contextlib import suppress
+
+from serfd.base.errors import ConfigError
+from serfd.base.text import cut, escape_line
+from serfd.system.run_as.accounts import daemon_user
+from serfd.system.run_as.orders import Order, Orders
+from serfd.system.run_as.paths import Paths
+from serfd.system.run_as.program import Program
+from serfd.system.run_as.reading import Request, read_request
+from serfd.system.run_as.root_config import read_config
+from serfd.system.run_as.slots import slot
+from serfd.system.run_as.stand_in import REFUSED
+
+
+def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
+    """Serve the connection.
+
+    Args:
+        daemon: the name of the daemon's user.
+        lock_file: see `slots`.
+        config: the absolute paths of the configuration's files and directories.
+    """
+    link = socket.socket(fileno=os.dup(0))
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os.chdir("/")
+    os.umask(0o022)
+    subject = "a request"
+    try:
+        user = daemon_user(daemon, link)
+        request = read_request(link)
+        subject = f"[plugins.{cut(request.table)}]"
+        paths = Paths(user)
+        orders = Orders(read_config(config, paths), request.table, user, paths)
+        if request.kind == "check":
+            orders.check(request.fields["commands"])
+            paths.check_installation()
+            reply = "0"
+        else:
+            order = orders.find(request)
+            subject += f" {order.label} as {order.user.pw_name}"
+            paths.check_installation()  # last, since the steps before may import more
+            with slot(lock_file, [*config, request.table, *order.queue], order.concurrency):
+                reply = str(_run(order, request, link, subject))
+    except (ConfigError, OSError) as error:
+        _log(f"{subject}: refused: {error}")
+        reply = f"{REFUSED} {escape_line(str(error))}"
+    with suppress(OSError):  # the stand-in has gone
+        link.sendall(f"{reply}\n".encode())
+
+
+def _run(order: Order, request: Request, link: socket.socket, subject: str) -> int:
+    program = Program(order, link)
+    if program.is_called_off:
+        _log(f"{subject}: called off before its start")
+        return -signal.SIGTERM
+    pid = program.start(request.outputs)
+    _log(f"{subject}: started as process {pid}")
+    status = program.wait()
+    _log(f"{subject}: ended with {f'exit status {status}' if status >= 0 else f'signal {-status}'}")
+    return status
+
+
+def _log(line: str) -> None:
+    with suppress(OSError):  # the journal may have stopped, as the host shuts down
+        os.write(2, f"{escape_line(line)}\n".encode())

@@ -1,0 +1,220 @@
+"""Takes one request from the launcher's connection, and checks each field's type.
+
+Everything here comes from the daemon's user. No error quotes a value, since the launcher logs them.
+"""
+
+import _socket as socket
+import json
+import os
+import re
+import stat
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from serfd.system.handlers.handler import EVENTS, SERVICE_CHANGED, SERVICE_UPDATED
+from serfd.system.handlers.script_event import ChangeLine, MemberLine, ScriptEvent
+from serfd.system.handlers.written import FILE_STEPS
+from serfd.system.run_as.refusal import Refusal
+from serfd.system.run_as.requests import VERSION
+from serfd.system.run_as.stand_in import SIZE_BYTES
+lazy from serfd.config.value_checks import is_service_address
+
+SIZE_MAX = 8 << 20
+"""Bytes of a request; enough for an event that lists 10,000 members with 500 bytes of tags each."""
+TIME_MAX = 10.0
+"""Seconds in which all of a request must have arrived."""
+
+_PIPES = 2
+_INT_SIZE = 4
+_HEALTHS = (None, "passing", "warning", "critical", "maint")
+
+type _Test = Callable[[Any], bool]
+
+
+class Request(NamedTuple):
+    """A request whose fields have their types."""
+
+    kind: str
+    table: str
+    fields: Mapping[str, Any]
+    """All fields, as `_FIELDS` lists them for this kind."""
+    outputs: Sequence[int]
+    """The pipes for the program's stdout and stderr."""
+
+    @property
+    def event(self) -> ScriptEvent:
+        """The event of a request for a script."""
+        fields = self.fields
+        return ScriptEvent(
+            kind=fields["event"],
+            name=fields["name"],
+            ltime=fields["ltime"],
+            payload=bytes.fromhex(fields["payload"]),
+            members=[MemberLine(*member) for member in fields["members"]],
+            changes=[ChangeLine(*change) for change in fields["changes"]],
+        )
+
+
+def read_request(link: socket.socket) -> Request:
+    """Raises Refusal and OSError."""
+    deadline = time.monotonic() + TIME_MAX
+    try:
+        link.settimeout(TIME_MAX)
+        head, outputs = _receive_pipes(link)
+        size = int.from_bytes(head + _receive(link, SIZE_BYTES - len(head), deadline))
+        if size > SIZE_MAX:
+            raise Refusal(f"the request has {size} bytes, expected at most {SIZE_MAX}")
+        content = _receive(link, size, deadline)
+    except TimeoutError:
+        raise Refusal(f"the request has not arrived within {TIME_MAX:g} s") from None
+    fields = _parsed(content)
+    return Request(fields["kind"], fields["table"], fields, outputs)
+
+
+def _receive_pipes(link: socket.socket) -> tuple[bytes, list[int]]:
+    room = socket.CMSG_LEN(_PIPES * _INT_SIZE)
+    head, attached, flags, _ = link.recvmsg(SIZE_BYTES, room, socket.MSG_CMSG_CLOEXEC)
+    files = [
+        file
+        for level, kind, numbers in attached
+        if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS)
+        for file in memoryview(numbers).cast("i")
+    ]
+    if flags & socket.MSG_CTRUNC or len(files) != _PIPES or not all(map(_is_pipe, files)):
+        raise Refusal("a request must bring two anonymous pipes, and no other file")
+    return head, files
+
+
+def _is_pipe(file: int) -> bool:
+    """A program's `>/dev/stdout` would open any other file anew, with the program's rights."""
+    is_nameless = os.readlink(f"/proc/self/fd/{file}").startswith("pipe:[")
+    return is_nameless and stat.S_ISFIFO(os.fstat(file).st_mode)
+
+
+def _receive(link: socket.socket, size: int, deadline: float) -> bytes:
+    """Return exactly `size` bytes. What follows them asks for a signal."""
+    content = bytearray()
+    while len(content) < size:
+        left = deadline - time.monotonic()
+        if left <= 0:
+            raise TimeoutError
+        link.settimeout(left)
+        piece = link.recv(size - len(content))
+        if not piece:
+            raise Refusal("the request is incomplete")
+        content += piece
+    return bytes(content)
+
+
+def _parsed(content: bytes) -> dict[str, Any]:
+    try:
+        fields = json.loads(content.decode("ascii"))
+    except ValueError, RecursionError:
+        fields = None
+    if not isinstance(fields, dict):
+        raise Refusal("the request is no object of JSON")
+    if not _is_number(fields.get("version")) or fields.pop("version") != VERSION:
+        raise Refusal("the request is of another version; after an upgrade, restart serfd")
+    if not _is_in(list(_FIELDS))(fields.get("kind")):
+        raise Refusal("the request is of an unknown kind")
+    tests = {"kind": _is_text, "table": _is_text, **_FIELDS[fields["kind"]]}
+    if fields.keys() != tests.keys():
+        raise Refusal(f"the request must have exactly the fields {', '.join(tests)}")
+    for name, is_valid in tests.items():
+        if not is_valid(fields[name]):
+            raise Refusal(f"the request's field {name} is invalid")
+    if fields["kind"] == "script":
+        _check_parts(fields)
+    return fields
+
+
+def _check_parts(fields: Mapping[str, Any]) -> None:
+    """Refuse a part that the event's kind lacks, such as a payload in place of members' lines."""
+    event = fields["event"]
+    if event in ("user", "query"):
+        own = {"name", "ltime", "payload"}
+    elif event in (SERVICE_CHANGED, SERVICE_UPDATED):
+        own = {"changes"}
+    else:
+        own = {"members"}
+    for name in "name", "ltime", "payload", "changes", "members":
+        if fields[name] and name not in own:
+            raise Refusal(f"the event {event} has no {name}")
+
+
+def _is_text(value: object) -> bool:
+    """Whether it is a string that stands for bytes, which half of a surrogate pair does not."""
+    return isinstance(value, str) and not re.search("[\ud800-\udc7f\udd00-\udfff]", value)
+
+
+def _is_number(value: object) -> bool:
+    return type(value) is int and 0 <= value < 1 << 64
+
+
+def _is_hex(value: object) -> bool:
+    return isinstance(value, str) and len(value) % 2 == 0 and not value.strip("0123456789abcdef")
+
+
+def _is_text_table(value: object) -> bool:
+    return isinstance(value, dict) and all(map(_is_text, (*value, *value.values())))
+
+
+def _is_ip(value: object) -> bool:
+    if isinstance(value, str):
+        with suppress(OSError, ValueError):
+            return bool(
+                socket.inet_pton(socket.AF_INET6 if ":" in value else socket.AF_INET, value)
+            )
+    return False
+
+
+def _is_host_and_port(value: object) -> bool:
+    if not isinstance(value, str):
+        return False
+    found = re.fullmatch(r"(?:\[(.+)\]|([^:]+)):[0-9]{1,5}", value)
+    if found is None:
+        return False
+    return _is_ip(found[1]) if found[1] else _is_ip(found[2]) or is_service_address(found[2])
+
+
+def _is_in(choices: Sequence[str | None]) -> _Test:
+    return lambda value: value in choices
+
+
+def _is_list(is_entry: _Test) -> _Test:
+    return lambda value: isinstance(value, list) and all(map(is_entry, value))
+
+
+def _is_row(*columns: _Test) -> _Test:
+    def is_row(value: object) -> bool:
+        if not isinstance(value, list) or len(value) != len(columns):
+            return False
+        return all(is_valid(cell) for is_valid, cell in zip(columns, value, strict=True))
+
+    return is_row
+
+
+_IS_MEMBER = _is_row(_is_text, _is_ip, _is_text_table)
+_IS_CHANGE = _is_row(
+    _is_text, _is_text, _is_text, _is_host_and_port, _is_in(_HEALTHS), _is_in(_HEALTHS),
+    _is_number, _is_number, _is_list(_is_text),
+)  # fmt: skip
+_FIELDS: Mapping[str, Mapping[str, _Test]] = {
+    "script": {
+        "command": _is_hex,
+        "event": _is_in(EVENTS),
+        "name": _is_text,
+        "ltime": _is_number,
+        "payload": _is_hex,
+        "members": _is_list(_IS_MEMBER),
+        "changes": _is_list(_IS_CHANGE),
+        "node": _is_text,
+        "tags": _is_text_table,
+    },
+    "job": {"command": _is_hex, "job": _is_text, "values": _is_text_table},
+    "file": {"command": _is_hex, "step": _is_in(FILE_STEPS)},
+    "check": {"commands": _is_list(_is_hex)},
+}
+"""By the kind of request, the test for each field besides `version`, `kind` and `table`."""

@@ -1,0 +1,3 @@
+from tests.system.run_as.border import border, launcher
+
+__all__ = ["border", "launcher"]

@@ -1,0 +1,256 @@
+"""Rules 5, 6 and 10 of the border: only root's files count, and only as they are now."""
+
+import os
+import re
+import shutil
+import struct
+from pathlib import Path
+
+import pytest
+
+import serfd
+from serfd.system.handlers.table import Table
+from serfd.system.run_as import requests
+from tests.system.run_as.border import DAEMON, EVENT, KEY, OTHER, for_script
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = "#!/bin/sh\nid -un\n"
+
+
+def give(path, user=DAEMON):
+    os.lchown(path, user.pw_uid, -1)
+
+
+def open_to_group(path):
+    os.chown(path, 0, DAEMON.pw_gid)
+    os.chmod(path, os.stat(path).st_mode | 0o020)
+
+
+def open_by_list(path, user=DAEMON):
+    nobody = 0xFFFFFFFF
+    entries = (1, 7, nobody), (2, 7, user.pw_uid), (4, 5, nobody), (16, 7, nobody), (32, 5, nobody)
+    packed = b"".join(struct.pack("<HHI", *entry) for entry in entries)
+    os.setxattr(path, "system.posix_acl_access", struct.pack("<I", 2) + packed)
+
+
+def open_to_all(path):
+    os.chmod(path, 0o777)
+
+
+OPENINGS = pytest.mark.parametrize("opened", [give, open_to_group, open_by_list, open_to_all])
+
+
+# 5. Only the present files count.
+
+
+def test_a_removed_handler_does_not_return_while_a_file_has_a_typo(border):
+    request = border.script("id -un")
+    assert border.output(request) == "root\n"
+    border.configure("")
+    assert "run serfctl reload" in border.refusal(request)
+    border.write("etc/typo.toml", "tags = {")
+    assert "typo.toml: not valid TOML: line 1" in border.refusal(request)
+
+
+def test_nothing_starts_while_a_file_has_a_typo(border):
+    request = border.script("id -un")
+    border.write("etc/typo.toml", "tags = {")
+    assert "typo.toml" in border.refusal(request)
+
+
+def test_an_edited_command_or_user_waits_for_the_reload(border):
+    request = border.script("id -un")
+    border.script("id -u")
+    assert "run serfctl reload" in border.refusal(request)
+    border.script("id -un", user=OTHER.pw_name)
+    assert "run serfctl reload" in border.refusal(request)
+    request = border.job(["id", "-un"])
+    border.job(["id", "-u"])
+    assert "run serfctl reload" in border.refusal(request)
+
+
+def test_files_are_merged_as_the_daemon_merges_them(border):
+    border.write("etc/a.json", '{"event_handlers": ["user=echo serf"]}')
+    border.write("etc/b.toml", 'plugins.runner.jobs.j.command = ["echo", "earlier"]')
+    request = border.job(["echo", "later"], more='[plugins.script]\nrun_as = "root"')
+    assert border.output(request) == "later\n"
+    assert border.output(for_script("echo serf", table="script")) == "serf\n"
+
+
+def test_a_check_notices_a_command_that_only_the_daemon_has(border):
+    border.script("id")
+    table = {"plugin": "script", "run_as": "root", "handlers": ["id"]}
+    assert border.output(requests.for_check(Table({"plugins": {"a": table}}), "a")) == ""
+    table["handlers"].append("date")
+    assert "lack commands" in border.refusal(
+        requests.for_check(Table({"plugins": {"a": table}}), "a")
+    )
+
+
+# 6. Only root may change them.
+
+
+@OPENINGS
+@pytest.mark.parametrize("name", ["etc/site.toml", "etc/serfd.toml", "etc", "."])
+def test_a_configuration_that_the_daemon_can_change_is_refused(border, name, opened):
+    request = border.script("id")
+    opened(border.folder / name)
+    assert re.search(f"{border.folder / name}[ ,]", border.refusal(request))
+
+
+def test_a_link_of_the_configuration_is_followed(border):
+    request = border.script("id -un")
+    (border.etc / "site.toml").rename(border.state / "site.toml")
+    (border.etc / "site.toml").symlink_to("../state/site.toml")
+    assert f"the user daemon can write to {border.state}," in border.refusal(request)
+
+
+def test_a_value_from_a_file_counts_only_if_that_is_roots(border):
+    handler = border.write("handler", "user=id -un\n")
+    border.configure(f"""
+        plugins.a = {{ plugin = "script", run_as = "root" }}
+        from_file.plugins.a.handlers = "{handler}"
+        from_file.rpc_auth = "{border.state}/not-needed"
+    """)
+    assert border.output(for_script("id -un")) == "root\n"
+    give(handler)
+    assert f"{handler} belongs to the user daemon" in border.refusal(for_script("id -un"))
+
+
+def test_serfs_handlers_from_a_file_add_to_the_others(border):
+    listed = border.write("listed", '["user=echo a", "user=echo b"]')
+    border.configure(f"""
+        event_handlers = ["user=echo c"]
+        plugins.script.run_as = "root"
+        from_file.event_handlers = "{listed}"
+    """)
+    for word in "bc":
+        assert border.output(for_script(f"echo {word}", table="script")) == f"{word}\n"
+
+
+def test_a_value_from_a_variable_is_refused(border, monkeypatch):
+    monkeypatch.setenv("WHO", "root")
+    request = border.script("id", more='[from_env]\nplugins.a.run_as = "WHO"')
+    assert "from_env.plugins.a.run_as: only the daemon has its variables" in border.refusal(request)
+
+
+@pytest.mark.parametrize("name", ["serfd/config/toml.py", "serfd/base", "."])
+def test_an_installation_that_the_daemon_can_change_is_refused(border, name):
+    source = Path(serfd.__file__).parent
+    copy = border.folder / "installed"
+    for part in "base", "config", "system":
+        shutil.copytree(source / part, copy / "serfd" / part)
+    shutil.copy(source / "__init__.py", copy / "serfd")
+    start = "serfd/system/run_as/start.py"
+    border.launcher = [copy / start if word.endswith(start) else word for word in border.launcher]
+    request = border.script("id -un")
+    assert border.output(request) == "root\n"
+    give(copy / name)
+    assert re.search(f"{copy / name}[ ,]", border.refusal(request))
+
+
+@OPENINGS
+@pytest.mark.parametrize("name", ["bin/ok", "bin"])
+def test_a_program_that_the_daemon_can_change_is_refused(border, name, opened):
+    request = border.script(str(border.write("bin/ok", PROGRAM, 0o755)))
+    assert border.output(request) == "root\n"
+    opened(border.folder / name)
+    assert re.search(f"{border.folder / name}[ ,]", border.refusal(request))
+
+
+@pytest.mark.parametrize(
+    "line", ["{0}", "true && nice {0} -v", "sh {0}", "bash -ec '. {0}'", "cd {1} && ./ok"]
+)
+def test_a_program_may_be_its_users_but_no_third_ones(border, line):
+    program = border.write("ok", PROGRAM, 0o755)
+    give(program, OTHER)
+    line = line.format(program, border.folder)
+    assert border.output(border.script(line, user=OTHER.pw_name)) == f"{OTHER.pw_name}\n"
+    assert f"belongs to the user {OTHER.pw_name}" in border.refusal(border.script(line))
+
+
+def test_a_missing_program_is_refused_only_where_others_could_add_it(border):
+    assert border.ask(border.script(f"{border.folder}/missing/ok")).status == 127
+    assert "/tmp is writable by others" in border.refusal(border.script("/tmp/serfd-missing"))
+
+
+def test_the_interpreter_of_a_script_is_checked(border):
+    program = border.write("ok", f"#!{border.state}/venv/bin/python\n", 0o755)
+    assert f"can write to {border.state}," in border.refusal(border.script(str(program)))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "cd {} && sh x.sh",
+        "run-parts {}",
+        "date >>{}/log",
+        "nft -f{}/rules",
+        "make --file={}/Makefile",
+        "PATH=$PATH:{} x",
+        "echo $(cat '{}/a b')",
+        "cat {}/../state/a",
+    ],
+)
+def test_a_path_of_the_daemons_in_a_command_is_refused(border, line):
+    request = border.script(line.format(border.state))
+    assert f"the user daemon can write to {border.state}," in border.refusal(request)
+
+
+@OPENINGS
+@pytest.mark.parametrize("name", ["data/a b/file", "data/a b"])
+def test_a_path_that_the_daemon_can_write_in_any_way_is_refused(border, name, opened):
+    file = border.write("data/a b/file", "text\n")
+    request = border.job(["cat", str(file)])
+    assert border.output(request) == "text\n"
+    opened(border.folder / name)
+    assert f"can write to {border.folder / name}," in border.refusal(request)
+
+
+def test_paths_that_are_not_the_daemons_are_accepted(border):
+    file = border.write("shared", "")
+    open_by_list(file, OTHER)
+    line = f"true {file} /tmp/a /dev/null / http://a{border.state} s/a/b/ >/dev/stderr"
+    assert border.output(border.script(line)) == ""
+
+
+def test_a_directory_of_handlers_is_checked_at_each_run(border):
+    script = border.write("handlers/user:a/ok", PROGRAM, 0o700)
+    border.write("handlers/user:a/ok.bak", PROGRAM, 0o700)
+    border.script("true", more=f'handlers_dir = "{border.folder}/handlers"')
+    request = for_script(str(script))
+    assert border.output(request) == "root\n"
+    assert "no such handler" in border.refusal(for_script(f"{script}.bak"))
+    assert "no such handler" in border.refusal(for_script(str(script), EVENT._replace(name="b")))
+    give(script.parent)
+    assert f"{script.parent} belongs to the user daemon" in border.refusal(request)
+
+
+def test_the_daemons_own_user_and_an_unknown_one_are_refused(border):
+    assert "is the daemon's user" in border.refusal(border.script("id", user=DAEMON.pw_name))
+    assert "there is no user 'no-such'" in border.refusal(border.script("id", user="no-such"))
+
+
+# 10. Strangers must be unable to send events.
+
+
+@pytest.mark.parametrize(
+    ("settings", "why"),
+    [
+        ("", "set encrypt_key"),
+        ('encrypt_key = ""', "set encrypt_key"),
+        (f"{KEY}encrypt_verify_incoming = false", "encrypt_verify_incoming = false"),
+    ],
+)
+def test_nothing_runs_in_a_cluster_that_admits_strangers(border, settings, why):
+    border.write("etc/serfd.toml", settings)
+    assert why in border.refusal(border.script("id"))
+
+
+@pytest.mark.parametrize(
+    "settings", ['keyring_file = "a"', 'from_env.encrypt_key = "A"', 'from_file.encrypt_key = "a"']
+)
+def test_a_key_may_be_outside_of_the_configuration(border, settings):
+    border.write("etc/serfd.toml", settings)
+    assert border.output(border.script("id -un")) == "root\n"

@@ -1,0 +1,146 @@
+"""Rules 8 and 9 of the border: the launcher's own limits, its signals and its log."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from serfd.base.denials import RUN_AS_REFUSAL
+from serfd.system.run_as import program, stand_in
+from serfd.system.subprocesses.process import KILL_AFTER
+from tests.end_to_end.processes import until
+from tests.system.run_as.border import EVENT, changed, for_script, until_gone
+
+pytestmark = pytest.mark.slow
+
+WITH_CHILD = "sleep 900 >/dev/null 2>&1 & echo $!; wait"
+QUERY = EVENT._replace(kind="query")
+
+
+def test_the_launcher_and_the_daemon_agree_on_what_both_define():
+    assert program.KILL_AFTER == KILL_AFTER
+    assert stand_in.REFUSAL == RUN_AS_REFUSAL
+
+
+# 8. The launcher enforces the limits.
+
+
+def test_the_timeout_ends_a_script_although_the_daemon_does_nothing(border):
+    run = border.start(border.script(f"trap 'exit 0' TERM; {WITH_CHILD}", more='timeout = "1s"'))
+    child = run.line()
+    assert run.end().status == -signal.SIGTERM
+    until_gone(child)
+
+
+def test_the_timeout_of_a_job_ends_it(border):
+    assert border.ask(border.job(["sleep", "900"], more='timeout = "0.1s"')).status == -15
+
+
+def test_a_child_that_outlives_sigterm_is_killed_and_its_group_kept_until_then(border):
+    line = "(trap '' TERM; echo $$; exec sleep 900) & wait"
+    run = border.start(border.script(line))
+    leader = run.line()
+    run.link.send(stand_in.TERMINATE)
+    until_gone(leader)
+    assert Path(f"/proc/{leader}").exists()  # not reaped, so no other process can get the id
+    assert run.end().status == -signal.SIGTERM
+    assert not Path(f"/proc/{leader}").exists()
+
+
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGSTOP, signal.SIGUSR1])
+def test_the_daemon_can_ask_for_no_signal_but_sigterm(border, number):
+    run = border.start(border.script(WITH_CHILD))
+    run.line()
+    run.link.send(bytes([number]))
+    assert run.end().status == -signal.SIGTERM
+
+
+def test_the_group_is_killed_when_the_stand_in_has_gone(border):
+    run = border.start(border.script(f"trap '' TERM; {WITH_CHILD}"))
+    child = run.line()
+    run.link.close()
+    until_gone(child)
+
+
+def test_the_group_is_killed_when_the_launcher_is(border):
+    run = border.start(border.script(WITH_CHILD, user="bin"))
+    child = run.line()
+    run.launcher.kill()
+    until_gone(child)
+
+
+def test_sigterm_for_the_launcher_ends_the_program(border):
+    run = border.start(border.script(f"trap 'exit 0' TERM; {WITH_CHILD}"))
+    run.line()
+    run.launcher.terminate()
+    assert run.end().status == -signal.SIGTERM
+
+
+def test_what_a_script_leaves_in_the_background_goes_on(border):
+    hold = border.write("hold", "")
+    line = f"(while [ -e {hold} ]; do sleep 0.05; done; touch {hold}.over) >/dev/null 2>&1 &"
+    assert border.output(border.script(line)) == ""
+    hold.unlink()
+    until("it has gone on", Path(f"{hold}.over").exists)
+
+
+def test_a_run_that_is_called_off_at_once_does_not_start(border):
+    request = border.script("id")
+    run, pipe = border.connect()
+    message = len(request).to_bytes(4) + request + stand_in.TERMINATE
+    run.link.sendmsg([message], [(1, 1, pipe.to_bytes(4, "little") * 2)])
+    os.close(pipe)
+    assert run.end() == (-signal.SIGTERM, "", "")
+    assert "started" not in border.log()
+
+
+def test_a_job_has_one_run_at_a_time(border):
+    words = ["sh", "-c", "echo runs; exec sleep $0", "{time}"]
+    request = border.job(words, more='arguments.time = "[0-9]+"', time="900")
+    first = border.start(request)
+    assert first.line() == "runs"
+    quick = changed(request, values={"time": "0"})
+    assert border.refusal(quick) == "it is still running"
+    first.link.close()
+    assert border.output(quick) == "runs\n"
+
+
+def test_a_handler_has_one_event_and_as_many_queries_as_concurrency_allows(border):
+    line = "echo runs; exec sleep 900"
+    event = border.script(line, on="*", more="concurrency = 2")
+    query = for_script(line, QUERY)
+    for request in event, query, query:
+        assert border.start(request).line() == "runs"
+    assert "2 runs, all that concurrency allows" in border.refusal(query)
+    assert "still running" in border.refusal(for_script(line, EVENT._replace(name="b")))
+
+
+# 9. The log.
+
+
+def test_each_start_end_and_refusal_is_logged_without_values_or_command_lines(border):
+    event = EVENT._replace(name="sesame", payload=b"sesame")
+    border.ask(border.script("cd /; A=sesame test sesame = b", event))
+    request = border.job(["true", "{a}", "sesame"], more='arguments.a = "[a-z]+"', a="sesame")
+    border.ask(request)
+    border.ask(changed(request, values={"a": "sesame!"}))
+    border.ask(changed(request, table="a\nforged"))
+    lines = [line.partition(" as process")[0] for line in border.log().splitlines()]
+    assert lines == [
+        "[plugins.a] test for user as root: started",
+        "[plugins.a] test for user as root: ended with exit status 1",
+        "[plugins.runner] the job 'j' as root: started",
+        "[plugins.runner] the job 'j' as root: ended with exit status 0",
+        "[plugins.runner]: refused: job 'j': the value of the argument 'a' is not allowed",
+        "[plugins.a\\nforged]: refused: [plugins.a\\nforged] has no such job; "
+        "if the configuration has changed, run serfctl reload",
+    ]
+
+
+def test_an_invalid_handler_is_not_quoted(border):
+    request = border.script("id")
+    border.configure(
+        'plugins.a = { plugin = "script", run_as = "root", handlers = ["x sesame=1"] }'
+    )
+    assert "sesame" not in border.refusal(request) + border.log()
