@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from serfd.plugin_host.delivery import table
+from serfd.plugin_host.delivery import failed_list
 from tests.features.status.overview.waiting import Client
 from tests.plugin_host.dead_letters.operating import Operator, notes
 
@@ -162,7 +162,7 @@ def test_the_result_of_a_drop_in_that_is_not_loaded_is_unknown(site_with):
 
 @pytest.mark.parametrize("is_mended", [True, False])
 def test_a_flood_that_the_drop_in_does_not_want_leaves_nothing(site_with, monkeypatch, is_mended):
-    monkeypatch.setattr(table, "FAILED_MAX", 3)
+    monkeypatch.setattr(failed_list, "FAILED_MAX", 3)
     site = site_with(BROKEN)
     site.send(*"abcde", name="purge")
     site.file.write_text(BILLS) if is_mended else site.file.unlink()
@@ -172,7 +172,7 @@ def test_a_flood_that_the_drop_in_does_not_want_leaves_nothing(site_with, monkey
 
 
 def test_a_flood_does_not_push_out_the_event_that_the_drop_in_wants(site_with, monkeypatch):
-    monkeypatch.setattr(table, "FAILED_MAX", 3)
+    monkeypatch.setattr(failed_list, "FAILED_MAX", 3)
     site = site_with(BROKEN)
     site.send("v1")
     site.send(*"abcde", name="purge")

@@ -46,7 +46,7 @@ class Ahead:
                 break
             table.begin(row)
             self.rows.append(row)
-        return [(row.pending, row.ticket) for row in self.rows]
+        return [(row.pending, row.clearance.ticket) for row in self.rows]
 
     def next(self) -> Row:
         """Return the row at which the process has arrived."""

@@ -49,6 +49,8 @@ class Finished(Struct, frozen=True):
 
     state: OutcomeState
     detail: str = ""
+    by: str = ""
+    """See `Row.by`."""
 
 
 class Detached(Struct, frozen=True):

@@ -61,7 +61,7 @@ def _unfinished(plugin: str, runner: PluginRunner) -> Iterator[EventTrace]:
             continue
         if run or row.runs or not context.has_no_handler(row.event):
             state = OutcomeState.RUNNING if is_running else OutcomeState.WAITING
-            yield EventTrace(row.event, plugin, state, row.arrived_at, row.queued_at)
+            yield EventTrace(row.event, plugin, state, row.arrived_at, row.opening.queued_at)
 
 
 def _passed_on(

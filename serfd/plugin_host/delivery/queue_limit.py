@@ -46,7 +46,7 @@ class QueueLimit:
         self._keys.clear()
         rows = (self._table.open[key] for key, _ in self._table.waiting.items())
         for row in rows if self._context.terms.keeps_apart else ():
-            if not row.is_transient:
+            if not row.opening.is_transient:
                 for queue in self._queues_for(row, filters_for(row.event)):
                     self._keys[queue].append(row.key)
 
@@ -61,7 +61,7 @@ class QueueLimit:
         matching = [queue for queue in self._context.terms.queues if queue.filters & filters]
         if filters and not matching:
             return [_UNMATCHED]
-        return [queue for queue in matching if queue.name not in row.dropped_from]
+        return [queue for queue in matching if queue.name not in row.opening.dropped_from]
 
     def _waiting(self, queue: Queue) -> deque[int]:
         keys = self._keys[queue]
@@ -98,8 +98,8 @@ class QueueLimit:
         self._table.lost += 1
         self._context.tally.dropped += 1
         self._context.tally.overflowed()
-        row.dropped_from |= {queue.name}
-        if row.is_transient:
+        self._table.drop_from_queue(row, queue.name)
+        if row.opening.is_transient:
             self._table.drop([row])
         elif not self._queues_for(row, filters_for(row.event)):
             self._table.fail_unlisted(row, DROPPED)

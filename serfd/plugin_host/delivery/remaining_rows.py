@@ -33,9 +33,9 @@ def close_remaining_rows(context: DeliveryContext, option: Option) -> None:
 def leave_stored(context: DeliveryContext) -> None:
     """Close the rows that are stored, and leave them to the plugin's next start."""
     table = context.table
-    rows = (row for row in table.open.values() if not row.is_transient)
+    rows = (row for row in table.open.values() if not row.opening.is_transient)
     if kept := [row for row in rows if table.store.stores(row.event)]:
-        table.store.withdraw(kept)
+        table.withdraw(kept)
         table.drop(kept, stay_stored=True)
         log.info("plugin %s: stopping, %d waiting events are kept", context.plugin.name, len(kept))
 
@@ -46,7 +46,8 @@ def _list_for_removal(context: DeliveryContext, option: Option) -> None:
     rows = [
         row
         for row in table.open.values()
-        if row.handlers and not (row.is_transient or row.is_detached or row.event in running)
+        if row.opening.handlers
+        and not (row.opening.is_transient or row.is_detached or row.event in running)
     ]
     if not rows or option.has_heirs_for(rows):
         return
@@ -64,7 +65,7 @@ def _report_dropped(context: DeliveryContext, option: Option, rows: list[Row]) -
         log.info(line, plugin.name, len(rows))
         if not (plugin.traits.takes_resync or has_stand_ins(plugin)):  # nothing makes up for them
             for row in rows:
-                if row.handlers:
+                if row.opening.handlers:
                     context.table.list_not_run(row, not_run.STOPPED)
     elif option.has_heirs_for(rows):
         log.info("plugin %s: stopping, %d events are left to other members", plugin.name, len(rows))

@@ -14,7 +14,7 @@ from serfd.plugin_host.delivery.lane import IDLE, Lane, Wait, lane_for
 from serfd.plugin_host.delivery.option import Option
 from serfd.plugin_host.delivery.plugin_state import DELIVERING, PluginState
 from serfd.plugin_host.delivery.programs import ScriptRun
-from serfd.plugin_host.delivery.row import Row, id_of
+from serfd.plugin_host.delivery.row import Opening, Row, id_of
 
 LOOK_AGAIN = 0.2
 """Seconds between looks at a program that an earlier daemon or instance has started."""
@@ -53,7 +53,7 @@ class Schedule:
         if lane is not self._lanes[0]:
             return None
         row = rows.get(waiting.first())
-        if row is not None and row.due and self._may_be_overtaken(row):
+        if row is not None and row.pacing.due and self._may_be_overtaken(row):
             change = rows.get(waiting.first(is_change=True), row)
             return row if self._goes_before(row, change) else change
         return row
@@ -91,7 +91,7 @@ class Schedule:
         first_runs = {(run.lane, run.event_id): run for run in reversed(table.running())}
         for run in reversed(first_runs.values()):  # a hook may run several programs at once
             key = next((key for key, row in rows.items() if id_of(row.event) == run.event_id), 0)
-            row = rows.pop(key) if key else Row(run.event, queued_at=run.began)
+            row = rows.pop(key) if key else Row(run.event, opening=Opening(run.began))
             yield Unfinished(row, is_running=True, run=run)
         reasons = {key: row.detail for key, row in rows.items() if row.is_detached}
         for lane in self._lanes:
@@ -119,28 +119,28 @@ class Schedule:
         context = self._context
         if type(row.event) is not UserEvent or not context.terms.lets_changes_pass:
             return False
-        waited = self._table.date() - row.queued_at if row.queued_at else 0.0
-        pause = row.due - context.clock.seconds()
+        waited = self._table.date() - row.opening.queued_at if row.opening.queued_at else 0.0
+        pause = row.pacing.due - context.clock.seconds()
         return bool(waited + pause >= context.plugin.agent.hook_timeout)
 
     def _goes_before(self, user_event: Row, change: Row) -> bool:
         """Return whether a user event takes its turn back from a change that is postponed too."""
         # With `once`, the user event may be due for long, while another member has its turn.
-        if not change.due or self._context.terms.shares_events:
+        if not change.pacing.due or self._context.terms.shares_events:
             return False
-        return user_event.due <= max(change.due, self._context.clock.seconds())
+        return user_event.pacing.due <= max(change.pacing.due, self._context.clock.seconds())
 
     def _pause_before(self, row: Row) -> Wait | None:
         """Return the rest of the row's own pause, or of the plugin's backoff, which a stop ends."""
         context = self._context
-        if not (row.due or context.policy.has_failures):
+        if not (row.pacing.due or context.policy.has_failures):
             return None
         now = context.clock.seconds()
         is_stopping = context.state() is PluginState.DRAINING
-        due = max(row.due, 0.0 if is_stopping else context.policy.backoff_ends_at)
+        due = max(row.pacing.due, 0.0 if is_stopping else context.policy.backoff_ends_at)
         if due - now < 1e-6:  # a timer may ring that much too early
             return None
-        return Wait(due - now, "the end of a pause", is_due=row.due <= now)
+        return Wait(due - now, "the end of a pause", is_due=row.pacing.due <= now)
 
     def _is_occupied(self, lane: Lane) -> bool:
         """Whether the other lane, or an earlier instance or daemon, still works in this one."""

@@ -13,6 +13,9 @@ from serfd.agent.event_outcomes import OutcomeState
 from serfd.agent.fate import UNTOUCHED, Fate, may_be_filter
 from serfd.agent.mailbox import Pending
 from serfd.plugin_host.delivery.lane import lane_for
+from serfd.plugin_host.delivery.phases import (
+    FAILED,
+)
 from serfd.plugin_host.delivery.programs import with_its_event
 from serfd.plugin_host.delivery.row import Row, identity_of
 from serfd.plugin_host.delivery.store import Store
@@ -56,7 +59,7 @@ class AbsentStore(Store):
                 continue
             status = _status_of_scripts(fate, exits)
             if status is None:
-                table.restore(key, event).queued_at = fate.arrived_at
+                table.restore(key, event, fate.arrived_at)
             elif status:
                 table.adopt(_failed_row(event, status, fate.arrived_at or table.date()))
 
@@ -96,7 +99,6 @@ def _status_of_scripts(fate: Fate, exits: Mapping[str, int]) -> int | None:
 
 
 def _failed_row(event: Pending, status: int, date: float) -> Row:
-    row = Row(event, state=OutcomeState.FAILED, ended_at=date, attempts=1)
-    row.detail = row.error = f"a script has outlasted its plugin: exit status {status}"
-    row.is_silent = may_be_filter(status, lane_for(event))
-    return row
+    why = f"a script has outlasted its plugin: exit status {status}"
+    is_silent = may_be_filter(status, lane_for(event))
+    return Row(event, FAILED, ended_at=date, attempts=1, detail=why, error=why, is_silent=is_silent)

@@ -9,6 +9,9 @@ from msgspec.structs import astuple
 
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.base.text import cut, escape_line
+from serfd.plugin_host.delivery.phases import (
+    Ended,
+)
 from serfd.plugin_host.delivery.row import PastEvent, Row, past_of
 from serfd.plugin_host.delivery.table import (
     ENDED_MAX,
@@ -77,13 +80,16 @@ class ResultRows:
 
     def _row_of(self, result: Result, age: float) -> Row:
         past = PastEvent(*(getattr(result, name) for name in PastEvent.__struct_fields__))
-        row = Row(past, state=OutcomeState(result.state), attempts=result.attempts, by=result.by)
-        row.ended_at = result.time
-        row.ended_tick = self._table.seconds() - age
-        row.detail = result.detail
-        if row.state is OutcomeState.FAILED:
-            row.error = result.detail
-        return row
+        state = OutcomeState(result.state)
+        return Row(
+            past,
+            Ended(state, result.by),
+            ended_at=result.time,
+            ended_tick=self._table.seconds() - age,
+            attempts=result.attempts,
+            detail=result.detail,
+            error=result.detail if state is OutcomeState.FAILED else "",
+        )
 
 
 def _slot_of(result: Result) -> ResultSlot:

@@ -15,8 +15,8 @@ from serfd.agent.agent import Agent
 from serfd.agent.mailbox import MAILBOX_SIZE
 from serfd.base.bounded import BoundedMap
 from serfd.events import UserEvent
-from serfd.plugin_host.delivery.row import PastEvent, Row
-from serfd.plugin_host.delivery.table import HANDLED, Table
+from serfd.plugin_host.delivery.row import HANDLED, PastEvent, Row
+from serfd.plugin_host.delivery.table import Table
 from serfd.plugin_host.once import turns
 from serfd.plugin_host.once.change_history import digest_of
 from serfd.plugin_host.once.ledger import Ledger
@@ -60,9 +60,10 @@ class Passing:
         if self._table.may_be_retried(event):
             return 0.0
         missed_until = self._ledger.history.met_at + REPLAY_TIME
-        if not row.is_restored and self._agent.event_intake.delivered_at(event) > missed_until:
+        is_restored = row.opening.is_restored
+        if not is_restored and self._agent.event_intake.delivered_at(event) > missed_until:
             return 0.0
-        return max(AGE_MIN, self._table.date() - (row.queued_at or self._started_on))
+        return max(AGE_MIN, self._table.date() - (row.opening.queued_at or self._started_on))
 
     def judge(self, asked: ItemQuestion) -> Passed:
         """Return what this member knows of the events that have passed a claimed one."""
@@ -121,7 +122,8 @@ def rules_out(passed: Passed, row: Row, *, is_durable: bool) -> bool:
     if passed is Passed.UNSEEN:
         # Gossip may yet bring that member an event that is not from the disk. Nor can it tell
         # whether an event would have chosen it.
-        return row.is_restored and isinstance(row.event, UserEvent) and not row.event.envelope
+        is_for_all = isinstance(row.event, UserEvent) and not row.event.envelope
+        return row.opening.is_restored and is_for_all
     return passed is not Passed.NO
 
 

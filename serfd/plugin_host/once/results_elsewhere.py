@@ -21,6 +21,7 @@ from serfd.agent.asking import NoAnswer, Topic
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.events import NOTICES, MemberEvent, UserEvent, is_notice
 from serfd.plugin_host.delivery.row import (
+    HANDLED,
     SUPERSEDED,
     Row,
     identity_of,
@@ -29,7 +30,7 @@ from serfd.plugin_host.delivery.row import (
     past_of,
     why_changed,
 )
-from serfd.plugin_host.delivery.table import HANDLED, Table
+from serfd.plugin_host.delivery.table import Table
 from serfd.plugin_host.once.ledger import PAUSE
 from serfd.plugin_host.once.messages import (
     CALLER_MAX,
@@ -87,8 +88,8 @@ class ResultsElsewhere:
             row
             for row in self._table.failed.values()
             if isinstance(row.event, MemberEvent | UserEvent)
-            if row.outdated or not is_notice(row.event)
-            if row.outdated != SUPERSEDED and not row.key
+            if row.listing.outdated or not is_notice(row.event)
+            if not row.listing.is_superseded and not row.key
         ]
 
     async def announce(self, members: Iterable[str]) -> None:
@@ -142,10 +143,10 @@ class ResultsElsewhere:
         wider = since_failure(_wider_keys(row))
         if own and len(own) == len(own_keys):
             names = b", ".join(dict.fromkeys(entry.member for entry in own))
-            row.by = names.decode(errors="replace")
-            row.detail = f"on {row.by}"
+            by = names.decode(errors="replace")
             is_skip = any(entry.is_skip for entry in own)
-            self._table.end(row, OutcomeState.SKIPPED if is_skip else OutcomeState.ELSEWHERE)
+            state = OutcomeState.SKIPPED if is_skip else OutcomeState.ELSEWHERE
+            self._table.end(row, state, detail=f"on {by}", by=by)
         elif isinstance(event, UserEvent):
             if any(entry.ltime > event.ltime for entry in wider):
                 self._table.outdate([event], SUPERSEDED)

@@ -49,7 +49,7 @@ def test_an_event_during_the_stop_is_listed_only_with_a_handler(
     ("name", "listed"), [("ping", ["deploy"]), ("audit", ["deploy", "audit", "audit", "audit"])]
 )
 def test_a_flood_during_the_stop_pushes_out_no_other_failure(operate, monkeypatch, name, listed):
-    monkeypatch.setattr("serfd.plugin_host.delivery.table.FAILED_MAX", 4)
+    monkeypatch.setattr("serfd.plugin_host.delivery.failed_list.FAILED_MAX", 4)
     monkeypatch.setattr("serfd.plugin_host.durable.left_over.FAILED_MAX", 4)
     op = operate("script", handlers=["user:deploy,user:audit=exit 3"])
     op.send("v1")

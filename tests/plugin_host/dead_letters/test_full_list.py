@@ -3,7 +3,8 @@
 import pytest
 
 from serfd.events import UserEvent
-from serfd.plugin_host.delivery import table
+from serfd.plugin_host.delivery import failed_list, superseding, table
+from serfd.plugin_host.delivery.row import identity_of
 from tests.plugin_host.dead_letters.operating import notes
 
 ORDERS = [f"order{number}" for number in range(5)]
@@ -11,7 +12,7 @@ ORDERS = [f"order{number}" for number in range(5)]
 
 @pytest.fixture
 def op(operate, monkeypatch):
-    monkeypatch.setattr(table, "FAILED_MAX", 3)
+    monkeypatch.setattr(failed_list, "FAILED_MAX", 3)
     op = operate()
     op.broken = set(ORDERS)
     return op
@@ -56,8 +57,8 @@ def test_a_success_does_not_search_the_backlog_for_each_failure(op, monkeypatch)
     publish(1, backlog)
     op.retry("all", force=True)
     looks = []
-    identity_of = table.identity_of
-    monkeypatch.setattr(table, "identity_of", lambda it: looks.append(it) or identity_of(it))
+    for module in table, failed_list, superseding:
+        monkeypatch.setattr(module, "identity_of", lambda it: looks.append(it) or identity_of(it))
     op.slow.clear()
     op.wait(10)
     assert op.done == [*backlog, *ORDERS[:3]]

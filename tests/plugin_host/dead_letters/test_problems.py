@@ -5,7 +5,7 @@ from twisted.internet.task import deferLater
 
 from serfd.hooks import PASSING_TIME, RetryLater, hookimpl, on_event
 from serfd.plugin_host.dead_letters.delivery_view import UNQUEUED_AGE_MAX
-from serfd.plugin_host.delivery import table
+from serfd.plugin_host.delivery import failed_list
 from serfd.plugin_host.once.outcomes import SharedOutcomes
 from serfd.rpc.server import commands_of
 from serfd.testing.virtual_machine import VirtualMachine
@@ -344,7 +344,7 @@ def test_equal_failures_on_all_members_are_one_line_whatever_their_seconds(site,
 
 @either
 def test_a_flood_of_failures_ends_no_other_warning_and_its_loss_is_counted(site, kind, monkeypatch):
-    monkeypatch.setattr(table, "FAILED_MAX", 4)
+    monkeypatch.setattr(failed_list, "FAILED_MAX", 4)
     site.handle(kind, "user:deploy", "user:order")
     site.break_down()
     site.send("v1")

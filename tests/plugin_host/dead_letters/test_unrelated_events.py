@@ -4,6 +4,7 @@ import pytest
 from twisted.internet.task import deferLater
 
 from serfd.agent.last_run import Boot
+from serfd.plugin_host.delivery import failed_list
 from serfd.plugin_host.delivery import table as tables
 from serfd.testing.virtual_machine import VirtualMachine
 from tests.plugin_host.dead_letters.operating import failed, told
@@ -105,8 +106,8 @@ def test_a_retry_of_all_leaves_out_a_query_but_a_skip_does_not(operate):
 
 @pytest.mark.parametrize("status", [1, 126])
 def test_a_failing_query_pushes_out_no_failed_event(operate, monkeypatch, status):
-    monkeypatch.setattr(tables, "FAILED_MAX", 4)
-    monkeypatch.setattr(tables, "LATEST_MAX", 3)
+    monkeypatch.setattr(failed_list, "FAILED_MAX", 4)
+    monkeypatch.setattr(failed_list, "SILENT_MAX", 3)
     op = operate("script", handlers=[f"user:deploy,query:up=exit {status}"])
     op.send("v1")
     for _ in range(5):

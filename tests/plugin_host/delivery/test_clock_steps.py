@@ -6,16 +6,15 @@ import pytest
 
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.events import MemberEvent, MemberEventKind
-from serfd.plugin_host.delivery.row import SUPERSEDED, Row
-from serfd.plugin_host.delivery.table import Table
+from serfd.plugin_host.delivery.row import Row
+from tests.plugin_host.tables import new_table
 
 
 @pytest.mark.parametrize("fails_first", [False, True])
 def test_only_a_later_success_makes_up_for_a_failed_change(serf_cluster, fails_first):
     cluster = serf_cluster(3)
     clock = SimpleNamespace(date=10_000.0)
-    table = Table(lambda: clock.date, lambda: 0.0, lambda waiting: None)
-    table.find_member = cluster.member
+    table = new_table(date=lambda: clock.date, find_member=cluster.member)
 
     def join_of(*names):
         return Row(MemberEvent(MemberEventKind.JOIN, tuple(map(cluster.member, names))))
@@ -26,4 +25,4 @@ def test_only_a_later_success_makes_up_for_a_failed_change(serf_cluster, fails_f
         step()
         clock.date -= 600
     table.end(join_of("n2"), OutcomeState.HANDLED)
-    assert (failure.outdated == SUPERSEDED) == fails_first
+    assert failure.listing.is_superseded == fails_first

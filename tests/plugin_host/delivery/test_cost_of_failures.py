@@ -6,14 +6,15 @@ import pytest
 
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.events import UserEvent
-from serfd.plugin_host.delivery import table as tables
+from serfd.plugin_host.delivery import failed_list
 from serfd.plugin_host.delivery.row import SUPERSEDED, Row
-from serfd.plugin_host.delivery.table import Table
+from serfd.plugin_host.delivery.table import Handlers
+from tests.plugin_host.tables import new_table
 
 
 @pytest.fixture
 def table():
-    return Table(date=lambda: 0.0, seconds=lambda: 0.0, gauge=lambda waiting: None)
+    return new_table()
 
 
 def deploy(ltime):
@@ -27,16 +28,16 @@ def spy_on(monkeypatch, owner, name):
 
 
 def test_a_failure_measures_no_other_event(table, monkeypatch):
-    size_of = spy_on(monkeypatch, tables, "_size_of")
+    size_of = spy_on(monkeypatch, failed_list, "size_of")
     for ltime in range(200):
         table.fail(deploy(ltime))
     assert len(table.failed) == size_of.call_count == 200
 
 
 def test_the_limit_of_bytes_counts_exactly_the_listed_events(table, monkeypatch):
-    monkeypatch.setattr(tables, "FAILED_SIZE_MAX", 3 * tables._size_of(deploy(0).event))
+    monkeypatch.setattr(failed_list, "FAILED_SIZE_MAX", 3 * failed_list.size_of(deploy(0).event))
     table.fail(deploy(2))
-    table.restore_failed([deploy(1), deploy(2)])
+    table.failed.restore([deploy(1), deploy(2)])
     table.fail(deploy(3))
     table.fail(deploy(3))
     table.unlist(deploy(2).event)
@@ -45,14 +46,15 @@ def test_the_limit_of_bytes_counts_exactly_the_listed_events(table, monkeypatch)
     table.fail(deploy(5))
     table.fail(deploy(6))
     assert [event.ltime for event in table.failed_user_events()] == [4, 5, 6]
-    assert table.forgotten == 2
+    assert table.failed.forgotten == 2
 
 
 def test_a_failure_is_superseded_only_once(table, monkeypatch):
-    for ltime in range(100):
+    for ltime in range(100, 200):
         table.fail(deploy(ltime))
-    makes_up = spy_on(monkeypatch, table, "_makes_up")
-    for ltime in range(100, 110):
+    handled_at = spy_on(monkeypatch, handlers := Handlers(), "handled_at")
+    table.serve(handlers)
+    for ltime in range(10):  # the times have begun anew
         table.end(deploy(ltime), OutcomeState.HANDLED)
-    assert [row.outdated for row in table.failed.values()] == [SUPERSEDED] * 100
-    assert makes_up.call_count == 100
+    assert [row.listing.outdated for row in table.failed.values()] == [SUPERSEDED] * 100
+    assert handled_at.call_count == 100

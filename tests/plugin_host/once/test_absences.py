@@ -111,7 +111,8 @@ def test_the_failure_is_not_taken_for_made_up_and_an_operator_can_force_it(pair)
     restart(site, "n2")
     tables = [pair._hosts[name].daemon.host.runners()[0].deliveries.table for name in pair.names]
     rows = [row for table in tables for row in table.failed.values()]
-    assert [row.outdated for row in rows] == ["", "a newer event may have been handled meanwhile"]
+    reasons = [row.listing.outdated for row in rows]
+    assert reasons == ["", "a newer event may have been handled meanwhile"]
     session = session_on(pair._hosts["n2"].daemon.agent)
     plugin = pair._hosts["n2"].daemon.host.runners()[0].plugin.name
     retry = change_delivery("retry", session, plugin, id_of(rows[1].event), force=True, claimed="")

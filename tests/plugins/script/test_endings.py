@@ -6,12 +6,12 @@ import pytest
 
 from serfd.agent.fate import RunRecord
 from serfd.events import MemberEvent, MemberEventKind
-from serfd.plugin_host.delivery.table import Table
 from serfd.plugin_host.durable.left_over import Restart, list_failed_meanwhile
 from serfd.system.subprocesses.pid_file import Program
 from tests.plugin_host.dead_letters.operating import Operator
 from tests.plugin_host.stories.hooks import PLUGIN
 from tests.plugin_host.stories.programs import Plan, program_ends
+from tests.plugin_host.tables import new_table
 from tests.plugins.script.deploys import FAILS, HANGS, Deploys
 from tests.plugins.script.script_host import Running, member, result
 
@@ -72,11 +72,11 @@ def test_a_status_from_after_a_leave_is_the_events_result(caplog):
 
 
 def test_a_filter_that_has_outlasted_a_leave_is_listed_in_silence():
-    table = Table(lambda: 0.0, lambda: 0.0, lambda _: None)
+    table = new_table()
     row = table.put_apart(MemberEvent(MemberEventKind.LEAVE, (member("n1"),)))
     row.runs = {"a": RunRecord("grep", "running", "token"), "b": RunRecord("true", "succeeded")}
     assert list_failed_meanwhile(table, Restart("boot", False, {"token": 1})) == [row]
-    assert (row.is_silent, row.cause, table.open) == (True, "failed", {})
+    assert (row.is_silent, row.listing.cause, table.open) == (True, "failed", {})
     assert [record.state for record in row.runs.values()] == ["waiting", "succeeded"]
 
 
