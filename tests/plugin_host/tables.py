@@ -9,5 +9,6 @@ def new_table(**callbacks):
         "seconds": lambda: 0.0,
         "gauge": lambda waiting: None,
         "find_member": lambda name: None,
+        "is_past": lambda event: True,
     }
     return Table(**defaults | callbacks)

@@ -106,21 +106,33 @@ def superseded_changes(
 
 
 def outdated_at_failure(
-    row: Row, outdated: str, cause: Cause, *, listed: Row | None, latest: Iterable[Row]
+    row: Row,
+    outdated: str,
+    cause: Cause,
+    *,
+    listed: Row | None,
+    latest: Iterable[Row],
+    is_past: Callable[[UserEvent], bool],
 ) -> str:
     """Return `Listing.outdated` for a row that fails now, and for which the caller has `outdated`.
 
     `listed` is its event's row in the list, and `latest` are the last rows that have ended.
+    `is_past` returns whether the node knows an event, which it does not after a cold start.
     """
-    handled = [ended.event for ended in latest if ended.state in HANDLED]
+    event = row.event
+    successes = (ended.event for ended in latest if ended.state in HANDLED)
+    handled = [other for other in successes if type(other) is UserEvent]
     if listed is not None:
         # A restart forgets `has_come_again`. A stored event is a replay, and not an operator's
         # retry, if an older one has been handled before it.
         is_stored = row.key and row.opening.is_restored and row.listing.cause == cause == "failed"
-        is_replay = is_stored and any(is_newer(row.event, than=other) for other in handled)
+        is_replay = is_stored and any(is_newer(event, than=other) for other in handled)
         has_come_again = listed.listing.has_come_again or is_replay
         if not (has_come_again and listed.listing.is_superseded):
             return outdated or listed.listing.outdated
     # It may have arrived late, as after a partition.
-    is_late = any(is_newer(other, than=row.event) for other in handled)
-    return SUPERSEDED if is_late else outdated
+    newer = [other for other in handled if is_newer(other, than=event)]
+    if newer and type(event) is UserEvent and is_past(event):
+        # The retry of v1 from before a cold start succeeds, and v2 then fails with a lower time.
+        newer = [other for other in newer if is_past(other)]
+    return SUPERSEDED if newer else outdated
