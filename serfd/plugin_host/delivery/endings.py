@@ -9,6 +9,7 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from serfd.agent.event_outcomes import OutcomeState
+from serfd.agent.fate import NO_RUNS, Runs
 from serfd.plugin_host.delivery.not_run import NotRun
 from serfd.plugin_host.hook_calls import IGNORED, REFUSAL, HookResult, Outcome, Tally
 
@@ -41,7 +42,7 @@ class CallFailed(Struct, frozen=True):
     """See `REFUSAL`."""
 
 
-# From the work for which a plugin has taken the row: scripts, or a post.
+# From the work for which a plugin has taken the row: scripts, or a post. See `work.py`.
 
 
 class Finished(Struct, frozen=True):
@@ -53,16 +54,39 @@ class Finished(Struct, frozen=True):
     """See `Row.by`."""
 
 
-class Detached(Struct, frozen=True):
-    """The work goes on, and later rows need not wait for it."""
+class WorkError(Struct, frozen=True):
+    """What a plugin reports of the failed runs for a row. `Row` describes the fields."""
+
+    attempts: int
+    """Those that the plugin's records count."""
+    detail: str
+    error: str
+    is_silent: bool = False
+    is_unseen: bool = False
 
 
 class WorkFailed(Struct, frozen=True):
-    """The work has failed, and the plugin has given the row its error."""
+    """The work has failed."""
 
-    may_repeat: bool
-    is_lost: bool
+    report: WorkError
+    runs: Runs = NO_RUNS
+    """The records that a repeat or a retry gets."""
+    may_repeat: bool = False
+    is_lost: bool = False
     """Whether the event counts as lost if it is given up."""
+
+
+class Left(Struct, frozen=True):
+    """The work is unfinished. Its lane takes that for `Postponed` until the next instance."""
+
+    failure: str = ""
+    """The row's result for the time being, if there is no such instance."""
+
+
+class Detached(Struct, frozen=True):
+    """The work goes on, and later rows need not wait for it."""
+
+    awaited: str
 
 
 # From an option. `NotRun` is one of these too.
@@ -93,6 +117,7 @@ class GivenUp(Struct, frozen=True):
     after: Failed
 
 
+WorkEnding: TypeAlias = Finished | WorkFailed | Left
 Succeeded: TypeAlias = Returned | Finished | Detached
 Failed: TypeAlias = CallFailed | WorkFailed
 CallEnding: TypeAlias = Succeeded | Failed | Postponed
