@@ -38,9 +38,8 @@ def storing_host(agent: Agent, clock: Clock, **options: Any) -> Iterator[PluginH
 
     def open_journal(plugin: LoadedPlugin) -> SqliteJournal:
         path = plugin.agent.state_dir / FILE
-        journal = SqliteJournal(path, clock, eagerly(agent.in_thread), is_required=plugin.durable)
-        journal.changed = syncer.sync_soon
-        journal.synced = syncer.synced
+        in_thread = eagerly(agent.in_thread)
+        journal = SqliteJournal(path, clock, in_thread, syncer=syncer, is_required=plugin.durable)
         journals.callback(journal.abandon)
         return journal
 

@@ -16,7 +16,10 @@ AHEAD_MAX = 63
 
 
 class Ahead:
-    """A batch has 1, 3, 7 … rows, for as long as the process gets through each."""
+    """Picks the rows that go to a plugin's own process in a batch.
+
+    A batch has 1, 3, 7 … rows, for as long as the process gets through each.
+    """
 
     def __init__(self, context: DeliveryContext, option: Option) -> None:
         self._context = context

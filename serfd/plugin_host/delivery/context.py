@@ -16,7 +16,10 @@ from serfd.plugin_host.loading.terms import Terms
 
 @dataclass(eq=False, repr=False, slots=True)
 class DeliveryContext:
-    """The runner makes it, and only the plugin's `Deliveries` changes it."""
+    """Gives the parts that serve one instance of a plugin what they all need.
+
+    The runner makes it, and only the plugin's `Deliveries` changes it.
+    """
 
     plugin: LoadedPlugin
     table: Table

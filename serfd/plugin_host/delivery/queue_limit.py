@@ -22,7 +22,10 @@ log = logging.getLogger("serfd.hooks.runner")
 
 
 class QueueLimit:
-    """It applies to the rows that the mailbox does not limit."""
+    """Drops a handler's oldest run when too many wait for it.
+
+    It applies to the rows that the mailbox does not limit.
+    """
 
     def __init__(self, context: DeliveryContext, is_about_to_begin: Callable[[Row], bool]) -> None:
         self._context = context

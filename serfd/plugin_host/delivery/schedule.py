@@ -32,7 +32,7 @@ class Unfinished(NamedTuple):
 
 
 class Schedule:
-    """It changes no row."""
+    """Picks the next row of a lane, and says what it still waits for. It changes no row."""
 
     def __init__(
         self, context: DeliveryContext, option: Option, ahead: Ahead, lanes: Sequence[Lane]

@@ -12,7 +12,10 @@ from serfd.plugin_host.delivery.row import Row
 
 
 class Store:
-    """The store of a daemon without a `state_dir`."""
+    """Follows a table's rows on the disk, and says when one may begin.
+
+    This one is for a daemon without a `state_dir`.
+    """
 
     is_stored = False
     """Whether waiting events outlast the daemon."""

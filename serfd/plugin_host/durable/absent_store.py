@@ -13,9 +13,7 @@ from serfd.agent.event_outcomes import OutcomeState
 from serfd.agent.fate import UNTOUCHED, Fate, may_be_filter
 from serfd.agent.mailbox import Pending
 from serfd.plugin_host.delivery.lane import lane_for
-from serfd.plugin_host.delivery.phases import (
-    FAILED,
-)
+from serfd.plugin_host.delivery.phases import FAILED
 from serfd.plugin_host.delivery.programs import with_its_event
 from serfd.plugin_host.delivery.row import Row, identity_of
 from serfd.plugin_host.delivery.store import Store
@@ -27,7 +25,10 @@ from serfd.plugin_host.durable.result_rows import ResultRows
 
 
 class AbsentStore(Store):
-    """See `Store` for the methods."""
+    """Shows the stored events of a plugin that is not loaded, and stores their skips.
+
+    See `Store` for the methods.
+    """
 
     def __init__(
         self,

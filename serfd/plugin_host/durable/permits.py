@@ -25,7 +25,10 @@ UNUSED_FOR = 1.0
 
 @dataclass(eq=False, repr=False)
 class Permits:
-    """Events are named by their keys in the mailbox."""
+    """Asks for the sync that a user event needs before it begins.
+
+    Events are named by their keys in the mailbox.
+    """
 
     _clock: IReactorTime
     user_events: Iterable[int]

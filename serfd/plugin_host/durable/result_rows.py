@@ -9,9 +9,7 @@ from msgspec.structs import astuple
 
 from serfd.agent.event_outcomes import OutcomeState
 from serfd.base.text import cut, escape_line
-from serfd.plugin_host.delivery.phases import (
-    Ended,
-)
+from serfd.plugin_host.delivery.phases import Ended
 from serfd.plugin_host.delivery.row import PastEvent, Row, past_of
 from serfd.plugin_host.delivery.table import (
     ENDED_MAX,
@@ -27,7 +25,10 @@ DETAIL_MAX = 200
 
 
 class ResultRows:
-    """A result has no payload, and no output of a script."""
+    """Keeps a table's results in its journal, so that an outcome outlasts a restart.
+
+    A result has no payload, and no output of a script.
+    """
 
     def __init__(self, table: Table, member: str, era: float) -> None:
         self._table = table

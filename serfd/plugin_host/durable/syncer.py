@@ -31,7 +31,10 @@ log = logging.getLogger("serfd.hooks.journal")
 
 
 class Syncer:
-    """Syncs one file at a time, and sets no timer while no mailbox changes."""
+    """Syncs the journals that have changed, and then the snapshot.
+
+    It syncs one file at a time, and sets no timer while no mailbox changes.
+    """
 
     def __init__(
         self,

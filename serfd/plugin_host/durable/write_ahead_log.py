@@ -15,7 +15,10 @@ _PIECE_SIZE = 1 << 20
 
 
 class WriteAheadLog:
-    """Any thread may use it. `sync` and `rewrite` do nothing while it is closed."""
+    """Syncs SQLite's log, and repairs it after a failed sync.
+
+    Any thread may use it. `sync` and `rewrite` do nothing while it is closed.
+    """
 
     def __init__(self, database: Path) -> None:
         """Open nothing yet."""

@@ -23,7 +23,10 @@ from serfd.system.timer import Timer
 
 @dataclass(eq=False, repr=False)
 class AbsentMembers:
-    """Does nothing until `begin` is called."""
+    """Reports the members that stay away after a power cut of all.
+
+    It does nothing until `begin` is called.
+    """
 
     _agent: Agent
     _poller: Poller

@@ -28,7 +28,10 @@ log = logging.getLogger("serfd.hooks.runner")
 
 @dataclass(eq=False, repr=False)
 class Departure:
-    """Does nothing until this member is asked to leave."""
+    """Keeps a leave from making another member repeat or overtake a call.
+
+    It does nothing until this member is asked to leave.
+    """
 
     _agent: Agent
     _plugin: str

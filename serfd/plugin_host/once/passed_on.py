@@ -21,7 +21,10 @@ from serfd.system.tasks import Tasks
 
 @dataclass(eq=False, repr=False)
 class PassedOn:
-    """Checks on one event at a time, beside the delivery of the later ones."""
+    """Finds out whether other members handle the events that this one has given up.
+
+    It checks on one event at a time, beside the delivery of the later ones.
+    """
 
     _poller: Poller
     _reactor: Any

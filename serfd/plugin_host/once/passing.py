@@ -37,7 +37,10 @@ class _Call(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class Passing:
-    """Dates are in seconds since 1970, and all from this member's clock."""
+    """Finds the events that later ones have passed while a member was away.
+
+    Dates are in seconds since 1970, and all from this member's clock.
+    """
 
     _agent: Agent
     _table: Table

@@ -43,7 +43,7 @@ class Inquiry(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class Poller:
-    """Asks on behalf of one plugin."""
+    """Sends one plugin's claims, checks and receipts to the other members."""
 
     _agent: Agent
     _topic: Topic[OnceQuestion, OnceAnswer]

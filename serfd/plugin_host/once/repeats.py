@@ -16,7 +16,10 @@ TURN_LENGTH = 7
 
 
 class NoticeRepeats:
-    """Times are in seconds on the reactor's clock."""
+    """Decides when this member repeats a failed notice.
+
+    Times are in seconds on the reactor's clock.
+    """
 
     def __init__(self, own_name: str) -> None:
         self._own_name = own_name

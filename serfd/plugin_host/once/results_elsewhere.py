@@ -66,7 +66,10 @@ class Findings(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class ResultsElsewhere:
-    """Asks and answers for one plugin. docs/spec/once.md has the messages."""
+    """Ends the failures here that other members' results replace, and answers them likewise.
+
+    docs/spec/once.md has the messages.
+    """
 
     _agent: Agent
     _plugin: str

@@ -13,12 +13,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from msgspec import Struct
 
 from serfd.events import Member, MemberEvent
-from serfd.plugin_host.delivery.endings import (
-    RETURNED,
-    CallEnding,
-    CallFailed,
-    Postponed,
-)
+from serfd.plugin_host.delivery.endings import RETURNED, CallEnding, CallFailed, Postponed
 
 
 class Call(Struct, eq=False):

@@ -23,7 +23,10 @@ from serfd.plugin_host.resync.repeats import FailedCalls
 
 
 class FallbackJoins:
-    """Has its own pauses, so that it neither delays nor ends the repeats of the failed updates."""
+    """Plans the calls that get round an update which keeps failing.
+
+    It has its own pauses, so that it neither delays nor ends the repeats of the failed updates.
+    """
 
     def __init__(self) -> None:
         self._owed: dict[Hashable, Member | None] = {}

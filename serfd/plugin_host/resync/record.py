@@ -71,10 +71,9 @@ class HeldState(Struct, eq=False, gc=False):
 
 
 class ResyncRecord:
-    """Writes a new place at once, and other changes of states after `WRITE_DELAY`.
+    """Remembers every state of a member that a plugin may hold.
 
-    After a crash within that delay, the plugin gets an end or an update again, and the file lacks
-    the newest tags. In return, no change of tags waits for the disk.
+    It writes a new place at once, and other changes of states after `WRITE_DELAY`.
     """
 
     def __init__(self, agent: Agent, plugin: str, state_dir: Path | None) -> None:

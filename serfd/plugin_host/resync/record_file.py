@@ -87,7 +87,10 @@ class _Head(Struct):
 
 
 class RecordFile:
-    """One write takes all changes so far. Without `state_dir`, nothing is stored."""
+    """Keeps a plugin's record across a restart.
+
+    One write takes all changes so far. Without `state_dir`, nothing is stored.
+    """
 
     def __init__(
         self,

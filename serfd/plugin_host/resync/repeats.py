@@ -34,7 +34,7 @@ _NONE = _Failures()
 
 
 class FailedCalls:
-    """The failed calls of one hook.
+    """Paces and splits the repeats of one hook's failed calls.
 
     All members share one pause, so an outside service that is down gets one call at a time, however
     large the cluster is. Each failure halves the next call, so that a member for which the hook

@@ -14,7 +14,10 @@ from serfd.plugin_host.resync.record import ResyncRecord
 
 @dataclass(eq=False, repr=False)
 class MissedReaps:
-    """A reap is due when this node neither lists nor remembers the member."""
+    """Makes up the reaps that a plugin has missed.
+
+    A reap is due when this node neither lists nor remembers the member.
+    """
 
     _agent: Agent
     _record: ResyncRecord

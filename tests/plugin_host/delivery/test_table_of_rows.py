@@ -156,19 +156,16 @@ def test_a_failure_without_error_output_can_be_retried_after_a_restart(operate, 
 
 @pytest.mark.parametrize("durable", [True, None])
 def test_only_a_durable_plugins_events_wait_for_no_sync(operate, monkeypatch, durable):
-    syncs = []
-
-    async def hang(_):
-        syncs.append(Deferred())
-        await syncs[-1]
-
+    synced = Deferred()
     op = operate(**({"durable": True} if durable else {}))
     op.wait(3)
     with monkeypatch.context() as patch:
-        patch.setattr(Syncer, "_sync_journals", hang)
+        patch.setattr(Syncer, "synced", lambda _: synced)
         op.send("v1", wait=2)
     assert op.done == (["v1"] if durable else [])
-    syncs.pop().callback(None)
+    synced.callback("")
+    op.wait(1)
+    assert op.done == ["v1"]
 
 
 def test_a_change_that_equals_a_failed_one_is_no_retry_and_gets_all_scripts(start):

@@ -13,10 +13,10 @@ from tests.threads import threads_on
 QUICK = "@hookimpl\ndef user_event(self, event): self.agent.seen.append(event.name)"
 
 
-def open_journal(path: Path, clock: Clock | None = None) -> SqliteJournal:
+def open_journal(path: Path, clock: Clock | None = None, **options) -> SqliteJournal:
     """Open a journal as the daemon does, so that a quick write has its result at once."""
     clock = clock or Clock()
-    return SqliteJournal(path, clock, eagerly(threads_on(clock)))
+    return SqliteJournal(path, clock, eagerly(threads_on(clock)), **options)
 
 
 def kept_in(path: Path) -> list[Pending]:

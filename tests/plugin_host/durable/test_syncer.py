@@ -39,9 +39,10 @@ class Files:
         in_thread = threads_on(self.clock)
         self.snapshot = SnapshotFile(str(folder / "snapshot"), self.clock, in_thread, Metrics())
         self.syncer = Syncer(self.snapshot, self.clock, self.syncs.in_thread, report=self.report)
-        self.quick = open_journal(folder / "quick", self.clock)
-        self.slow = SqliteJournal(folder / "slow", self.clock, self.writes.in_thread)
-        self.quick.changed = self.slow.changed = self.syncer.sync_soon
+        self.quick = open_journal(folder / "quick", self.clock, syncer=self.syncer)
+        self.slow = SqliteJournal(
+            folder / "slow", self.clock, self.writes.in_thread, syncer=self.syncer
+        )
 
     def report(self, problem):
         self.problems.append(problem)

@@ -4,10 +4,10 @@ from collections import Counter
 
 import pytest
 
+from serfd.agent import asking
 from serfd.events import Status
 from serfd.plugin_host.once import peers
-from serfd.plugin_host.once.messages import ITEMS_MAX
-from serfd.plugin_host.once.poller import Poller
+from serfd.plugin_host.once.messages import ITEMS_MAX, OnceQuestion
 from tests.plugin_host.once.desk import Desk
 from tests.plugins.agents import Idle
 
@@ -18,13 +18,14 @@ pytestmark = pytest.mark.slow
 def asked(monkeypatch):
     """Counts the questions to each member."""
     counts = Counter()
-    request = Poller._request
+    request = asking.request
 
-    def counted(poller, member, *more):
-        counts[member] += 1
-        return request(poller, member, *more)
+    def counted(agent, member, topic, question, **options):
+        if isinstance(question, OnceQuestion):
+            counts[member] += 1
+        return request(agent, member, topic, question, **options)
 
-    monkeypatch.setattr(Poller, "_request", counted)
+    monkeypatch.setattr(asking, "request", counted)
     return counts
 
 

@@ -1,4 +1,6 @@
-"""Seeded stories of user events in which faults overlap, judged by docs/spec/delivery.md.
+"""Seeded stories of user events in which faults overlap, judged by the invariants of delivery.
+
+docs/spec/delivery.md says where each is stated.
 
 | module | job |
 |---|---|
