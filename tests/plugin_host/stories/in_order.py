@@ -32,7 +32,7 @@ def overtaken_events(record):
             asked_at = call.began - (0 if call.life is life else _poll_time(record, call))
             if not record.reaches(call, life.member) or not life.runs(asked_at, call.began):
                 continue
-            if _has_lost_its_turn(life, call.began):
+            if _has_lost_its_turn(life, call.began, waits) or _may_lead_with(life, call, record):
                 continue
             for older in takewhile(lambda it, call=call: it.ltime < call.event.ltime, waits):
                 since, until = waits[older]
@@ -106,10 +106,20 @@ def _is_passed(record, event, call):
     return any(event.ltime < it.event.ltime < call.event.ltime for it in worked)
 
 
-def _has_lost_its_turn(life, moment):
+def _has_lost_its_turn(life, moment, waits):
+    """A member gets its turn back when it has learned that the postponed event has ended."""
     postponed = [it for it in life.calls if it.end is End.POSTPONED and it.began < moment]
     head = [it for it in postponed if it.event is postponed[-1].event]
-    return bool(head) and head[0].began + HOLD_UP_MAX <= moment < head[-1].began + HOLD_UP_MAX
+    if not head:
+        return False
+    _, ended = waits.get(head[0].event, (0, 0))
+    return head[0].began + HOLD_UP_MAX <= moment < max(head[-1].began + HOLD_UP_MAX, ended)
+
+
+def _may_lead_with(life, call, record):
+    """Whether an event that is not older than a call's may wait ahead of those on record."""
+    doubtful = (it for it in life.may_have_inherited() if it.ltime >= call.event.ltime)
+    return any(call.began < record.handled_at(it) for it in doubtful)
 
 
 def _has_replaced(life, older, newer):

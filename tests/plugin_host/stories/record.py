@@ -136,6 +136,13 @@ class Life:
         held = [it for it in self.coalesced if not any(x.may_replace(it) for x in self.coalesced)]
         return [event for event in (*self.mailbox, *held) if not self.may_have_lost(event)]
 
+    def may_have_inherited(self):
+        """Return the events that an earlier daemon may or may not have stored before its kill."""
+        earlier = self.earlier
+        if earlier is None:
+            return []
+        return [*earlier.may_have_inherited(), *filter(earlier.may_have_lost, earlier.accepted)]
+
     def may_have_lost(self, event):
         """Whether a kill may have come before a busy disk has taken an accepted event."""
         # Its write may have waited for an earlier one.
@@ -287,16 +294,20 @@ class Record:
     def note_uncalled(self, event, life):
         """That is right on a member that leaves, or after another event of its name has worked.
 
-        In the second case, the event must have failed, or have waited for this chosen member.
+        In the second case, the event must have failed or be rightly listed on another member. Or
+        it has waited for this chosen member's start, and the other has worked after it was sent.
         It is also right if a later event has begun while the member was away, and the event
         has failed, or was stored without `durable`.
         """
         self.uncalled.setdefault((event, life.member), []).append(self.now())
         has_failed = any(call.end is not End.WORKED for call in event.calls)
-        is_chosen = event.choice != EVERYBODY
-        has_waited = is_chosen and life.earlier is not None and event.sent_at < life.began
-        namesakes = (call for call in self.calls if call.event.name == event.name)
-        is_superseded = (has_failed or has_waited) and any(call.has_worked for call in namesakes)
+        is_listed = any(listed is event for listed, _ in self.superseded)
+        has_waited = event.choice != EVERYBODY and event.sent_at < life.began
+        namesakes = [it for it in self.calls if it.event.name == event.name and it.has_worked]
+        if has_failed or is_listed:
+            is_superseded = bool(namesakes)
+        else:
+            is_superseded = has_waited and any(it.ended > event.sent_at for it in namesakes)
         was_away = life.mailbox.get(event, inf) <= life.met_at + REPLAY_TIME
         later = (call for call in self.calls if call.event.ltime >= event.ltime)
         has_gone_on = any(it.event is not event and it.began > event.sent_at for it in later)
