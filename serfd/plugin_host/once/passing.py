@@ -80,11 +80,15 @@ class Passing:
         if failure.key:  # this member is to try it again
             return Passed.NO
         # If the Lamport times have begun anew, the asker may have a new event with the same digest.
-        # A kill can also make the snapshot forget an event, but then it has failed here since.
+        # A kill can also make the snapshot forget an event, but then it has failed here since, or
+        # this daemon has had it from its mailbox.
         # A date in the future proves nothing: the host has booted with a clock that is behind.
         date = self._table.date()
         has_failed_since = date - asked.age <= failure.ended_at <= date
-        if not (has_failed_since or self._agent.event_intake.is_past(event_digest(event))):
+        is_known = asked.digest in self._calls or self._agent.event_intake.is_past(
+            event_digest(event)
+        )
+        if not (has_failed_since or is_known):
             return Passed.NO
         if not self._has_gone_on(event.ltime, since=failure.ended_at):
             return Passed.NO

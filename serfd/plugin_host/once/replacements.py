@@ -42,6 +42,12 @@ class Replacements:
         """Note an event that the node has begun to coalesce."""
         self._arrived.append(user_item(event))
 
+    def restored(self, event: UserEvent) -> None:
+        """Note a stored event that the last daemon was still coalescing."""
+        item = user_item(event)
+        self.replaceable.add(item.digest)
+        self._arrived.append(item)
+
     def settled(self, receipt: Item) -> list[Item]:
         """Note the receipt of a user event, and return the events that this one has replaced."""
         if receipt.ltime is None:

@@ -9,9 +9,11 @@ FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(4, 40)]
 CHAIN = pytest.param(2018, marks=pytest.mark.slow)
 """A member waits for one that was not chosen for its event, and that waits for a third."""
+EARLIER_CALL = pytest.param(6233, marks=pytest.mark.slow)
+"""A job waits for its member, and a healed partition brings one that has run before it was sent."""
 
 
-@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, CHAIN])
+@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, CHAIN, EARLIER_CALL])
 def test_the_invariants_hold(seed):
     story = ChosenOrderStory(seed)
     assert story.play() == [], story.diary
