@@ -51,6 +51,8 @@ class Fate(Struct, frozen=True, omit_defaults=True):
     """When a user event reached this member, in seconds since 1970; 0 if that is not kept."""
     handlers: int = 0
     """How many of the plugin's handlers matched the event when it arrived."""
+    is_replay: bool = False
+    """Whether the event was listed as failed when it arrived, and so is no operator's retry."""
 
 
 NO_RUNS: Runs = {}

@@ -22,7 +22,6 @@ from serfd.plugin_host.delivery.failed_list import FailedList
 from serfd.plugin_host.delivery.row import (
     HANDLED,
     SUPERSEDED,
-    Cause,
     Logged,
     Row,
     id_of,
@@ -108,7 +107,6 @@ def superseded_changes(
 def outdated_at_failure(
     row: Row,
     outdated: str,
-    cause: Cause,
     *,
     listed: Row | None,
     latest: Iterable[Row],
@@ -123,12 +121,8 @@ def outdated_at_failure(
     successes = (ended.event for ended in latest if ended.state in HANDLED)
     handled = [other for other in successes if type(other) is UserEvent]
     if listed is not None:
-        # A restart forgets `has_come_again`. A stored event is a replay, and not an operator's
-        # retry, if an older one has been handled before it.
-        is_stored = row.key and row.opening.is_restored and row.listing.cause == cause == "failed"
-        is_replay = is_stored and any(is_newer(event, than=other) for other in handled)
-        has_come_again = listed.listing.has_come_again or is_replay
-        if not (has_come_again and listed.listing.is_superseded):
+        is_judged_anew = listed.listing.has_come_again and listed.listing.is_superseded
+        if not is_judged_anew:
             return outdated or listed.listing.outdated
     # It may have arrived late, as after a partition.
     newer = [other for other in handled if is_newer(other, than=event)]

@@ -14,7 +14,9 @@ CANNOT_START = 6192
 """With `once`, a plugin cannot start while an event waits for its repeat, and the others go on."""
 REPLAYED = 6268
 """Without `once`, a replay queues events again that then fail for the first time."""
-SEEDS = 1, 2, 3, 4, KILLED, JOINED, CANNOT_START, REPLAYED
+RESTARTED_TWICE = 6067
+"""With `once`, a member restarts again while the replay of one of its failed events waits."""
+SEEDS = 1, 2, 3, 4, KILLED, JOINED, CANNOT_START, REPLAYED, RESTARTED_TWICE
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35) if seed != KILLED]
 

@@ -11,9 +11,11 @@ CHAIN = pytest.param(2018, marks=pytest.mark.slow)
 """A member waits for one that was not chosen for its event, and that waits for a third."""
 EARLIER_CALL = pytest.param(6233, marks=pytest.mark.slow)
 """A job waits for its member, and a healed partition brings one that has run before it was sent."""
+POSTPONED_ONCE = pytest.param(6275, marks=pytest.mark.slow)
+"""A member postpones an event and then fails at it, so its later events keep their turn."""
 
 
-@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, CHAIN, EARLIER_CALL])
+@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, CHAIN, EARLIER_CALL, POSTPONED_ONCE])
 def test_the_invariants_hold(seed):
     story = ChosenOrderStory(seed)
     assert story.play() == [], story.diary
