@@ -51,8 +51,9 @@ def _may_be_owed(record, event, life, now):
 def _can_tell(record, call, life, now):
     """Whether the member that has made a call has stored its result, and is in reach."""
     caller = record.life_of(call.life.member, now)
-    is_stored = not call.life.is_killed or call.life is caller
-    if caller is None or not is_stored or not caller.runs(now - LAG, now):
+    is_stored = record.setup.durable and not call.life.is_killed  # `durable = false` stores none
+    is_known = is_stored or call.life is caller
+    if caller is None or not is_known or not caller.runs(now - LAG, now):
         return False
     since = max(now - LAG, life.met_at + LAG, caller.met_at + LAG)
     return caller is life or (since <= now and not record.was_cut(now - 3 * LAG, now))
