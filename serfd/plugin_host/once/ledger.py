@@ -300,6 +300,11 @@ class Ledger:
         receipts = self._receipts.get(digest_of(event)) if isinstance(event, UserEvent) else None
         return receipts[-1] if receipts else None
 
+    def handled_at(self, event: object) -> float:
+        """Return the date on which a user event was handled; infinity without a receipt."""
+        receipt = self.receipt_of(event)
+        return receipt.call / 1000 if receipt and receipt.call else inf  # see `called`
+
     def restore(self, receipts: Iterable[Item]) -> None:
         """Take back the receipts that `Replacements.receipts` has returned before a restart."""
         for receipt in receipts:

@@ -90,15 +90,18 @@ class Passing:
         )
         if not (has_failed_since or is_known):
             return Passed.NO
-        if not self._has_gone_on(event.ltime, since=failure.ended_at):
+        if not self._has_gone_on(event.ltime, failure):
             return Passed.NO
         return Passed.TRIED if failure.attempts else Passed.LISTED
 
-    def _has_gone_on(self, ltime: int, *, since: float) -> bool:
-        """Whether a later event has had a call since a date. The rows outlast a restart."""
+    def _has_gone_on(self, ltime: int, failure: Row) -> bool:
+        """Whether a later event has had a call since a failure. The rows outlast a restart."""
+        since = failure.ended_at
         rows = chain(self._table.ended, self._table.failed.values())
         later = (row for row in rows if _ltime_of(row) > ltime and row.ended_at >= since)
-        if any(row.attempts or row.state in HANDLED for row in later):
+        called = (row for row in later if row.attempts or row.state in HANDLED)
+        # The end of a partition also brings events that the other side has handled long before.
+        if any(self._ledger.handled_at(row.event) >= failure.arrived_at for row in called):
             return True
         return self._has_called(from_ltime=ltime + 1, since=since)
 

@@ -16,7 +16,16 @@ REPLACED_WHILE_DOWN = pytest.param(6006, marks=pytest.mark.slow)
 """Only the member with a stored event knows that the newer one of its name coalesces."""
 RESTORED_WITNESS = pytest.param(6054, marks=pytest.mark.slow)
 """An event fails on a member that has it from its mailbox alone, and then another one returns."""
-FOUND = [REPLAYED, LATE_RECEIPT, MISSED_BACKLOG, REPLACED_WHILE_DOWN, RESTORED_WITNESS]
+EARLIER_CALL = pytest.param(10273, marks=pytest.mark.slow)
+"""After a failure, a healed partition brings events that have run before that one was sent."""
+FOUND = [
+    REPLAYED,
+    LATE_RECEIPT,
+    MISSED_BACKLOG,
+    REPLACED_WHILE_DOWN,
+    RESTORED_WITNESS,
+    EARLIER_CALL,
+]
 
 
 @pytest.mark.parametrize("seed", [*FIRST, *FURTHER, *FOUND])
