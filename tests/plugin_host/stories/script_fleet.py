@@ -39,6 +39,8 @@ class ScriptFleet(Fleet):
         self.programs, self.looks = [], []
         self.removed = set()
         """The members whose configuration lacks the section."""
+        self.removals = []
+        """Each member that has lost its section or its scripts, and when."""
         super().__init__(setup, seed)
         self.enter_context(mock.patch.object(pid_file, "_birth", self._birth))
         age = property(lambda known: self.sim.now - self.programs[known.pid - FIRST_PID].began)
@@ -57,12 +59,16 @@ class ScriptFleet(Fleet):
         """Take the executable bit from a member's scripts, or give it back."""
         for script in self.scripts_of(member):
             script.chmod(script.stat().st_mode ^ 0o111)
+        if not self.has_scripts(member):
+            self.removals.append((member, self.sim.now))
         self.record.note(member, "GAINS" if self.has_scripts(member) else "LOSES", "its scripts")
 
     def toggle_section(self, member):
         """Remove the section from a member's configuration or add it, and reload."""
         if self._lives[member] not in self._reloading:
             self.removed ^= {member}
+            if member in self.removed:
+                self.removals.append((member, self.sim.now))
             self.record.note(member, "REMOVES" if member in self.removed else "ADDS", "its section")
             self.reload(member)
 

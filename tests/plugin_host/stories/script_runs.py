@@ -2,7 +2,7 @@
 
 import re
 
-from tests.plugin_host.stories.script_fleet import LOOK_INTERVAL, WAIT_TIMEOUT
+from tests.plugin_host.stories.script_fleet import LOOK_INTERVAL, SCRIPTS, WAIT_TIMEOUT
 
 INVARIANT = "deliveries, event -wait and status agree with what the scripts have done"
 LAG = 0.1
@@ -71,16 +71,19 @@ def missing_notes(fleet):
 
 
 def needless_notes(fleet):
-    """If nothing runs or has failed, there is no note or warning."""
+    """If nothing runs or has failed, there is no note or warning.
+
+    With `once`, a member also waits for the others' scripts, and lists what has failed there.
+    """
     for look in fleet.looks:
-        programs = [run for run in _programs_on(fleet, look.life.member) if run.began < look.at + 1]
+        relevant = fleet.programs if fleet.setup.once else _programs_on(fleet, look.life.member)
+        programs = [run for run in relevant if run.began < look.at + 1]
         if "kept an event waiting" in look.notes and all(
             run.ended < look.at - 1 for run in programs
         ):
             yield f"at {look.at:.2f}, {look.life} has a note although nothing runs"
-        if fleet.setup.once:  # a member that returns lists what has failed on the others
-            programs = [run for run in fleet.programs if run.began < look.at + 1]
-        if _tells_of_failure(look) and not any(_has_failed(fleet, run) for run in programs):
+        failed = (run for run in programs if _has_failed(fleet, run) or _has_no_sequel(fleet, run))
+        if _tells_of_failure(look) and not any(failed):
             yield f"at {look.at:.2f}, {look.life} tells of a failure although there is none"
 
 
@@ -167,6 +170,12 @@ def _has_failed(fleet, run):
     alike = (other for other in _programs_on(fleet, run.life.member) if other.event is run.event)
     seconds = run.ended - min(other.began for other in alike)
     return not run.has_worked or seconds >= fleet.setup.hook_timeout
+
+
+def _has_no_sequel(fleet, run):
+    """Whether a member has lost its handlers during an event's first script, so the rest fails."""
+    removals = (at for member, at in fleet.removals if member == run.life.member)
+    return run.script == SCRIPTS[0] and any(run.began <= at <= run.ended for at in removals)
 
 
 def _must_be_remembered(fleet, run, look):
