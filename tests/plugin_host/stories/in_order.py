@@ -81,13 +81,14 @@ def replaced_events(record):
 def replaced_events_at_the_end(record):
     """Without `once`: a member's last call of a name is not for an event that it has replaced.
 
-    A replay may bring the older event again, but then the newer one must follow.
+    A replay may bring the older event again, but then the newer one must follow, unless a member
+    without a snapshot has asked for the whole past, and no other member has the newer one.
     """
     for life in record.lives:
         calls = [it for it in record.calls if it.life.member == life.member]
         for last in {it.event.name: it for it in calls}.values():
             for newer in {it.event for it in calls if it.has_worked}:
-                if _has_replaced(life, last.event, newer):
+                if _has_replaced(life, last.event, newer) and _can_follow(record, newer, last):
                     yield f"{last} is the last, although {life} has replaced it by {newer}"
 
 
@@ -120,6 +121,13 @@ def _may_lead_with(life, call, record):
     """Whether an event that is not older than a call's may wait ahead of those on record."""
     doubtful = (it for it in life.may_have_inherited() if it.ltime >= call.event.ltime)
     return any(call.began < record.handled_at(it) for it in doubtful)
+
+
+def _can_follow(record, newer, replayed):
+    if record.setup.has_snapshots or record.setup.joining != "replay":
+        return True
+    others = (it for it in record.lives if it.member != replayed.life.member)
+    return any(newer in it.accepted for it in others)
 
 
 def _has_replaced(life, older, newer):
