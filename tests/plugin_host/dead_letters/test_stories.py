@@ -16,7 +16,9 @@ REPLAYED = 6268
 """Without `once`, a replay queues events again that then fail for the first time."""
 RESTARTED_TWICE = 6067
 """With `once`, a member restarts again while the replay of one of its failed events waits."""
-SEEDS = 1, 2, 3, 4, KILLED, JOINED, CANNOT_START, REPLAYED, RESTARTED_TWICE
+REPAIRED = 11015
+"""Without `once`, several replays of a failed event wait, and the first of them succeeds."""
+SEEDS = 1, 2, 3, 4, KILLED, JOINED, CANNOT_START, REPLAYED, RESTARTED_TWICE, REPAIRED
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35) if seed != KILLED]
 
