@@ -52,7 +52,7 @@ class Fate(Struct, frozen=True, omit_defaults=True):
     handlers: int = 0
     """How many of the plugin's handlers matched the event when it arrived."""
     is_replay: bool = False
-    """Whether the event was listed as failed when it arrived, and so is no operator's retry."""
+    """Whether the event was open or listed as failed when it arrived, and so is no retry."""
 
 
 NO_RUNS: Runs = {}

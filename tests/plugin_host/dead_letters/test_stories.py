@@ -18,7 +18,10 @@ RESTARTED_TWICE = 6067
 """With `once`, a member restarts again while the replay of one of its failed events waits."""
 REPAIRED = 11015
 """Without `once`, several replays of a failed event wait, and the first of them succeeds."""
-SEEDS = 1, 2, 3, 4, KILLED, JOINED, CANNOT_START, REPLAYED, RESTARTED_TWICE, REPAIRED
+QUEUED_TWICE = 11112
+"""Without `once`, a stored event fails, and its replay then succeeds after an older one's."""
+FOUND = KILLED, JOINED, CANNOT_START, REPLAYED, RESTARTED_TWICE, REPAIRED, QUEUED_TWICE
+SEEDS = 1, 2, 3, 4, *FOUND
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35) if seed != KILLED]
 
