@@ -239,3 +239,11 @@ def test_a_script_that_handlers_dir_runs_is_judged_by_its_first_line(
     advice.check_programs(Config(plugins=plugins), "")
     found = [warning.partition(";")[0] for warning in caplog.messages]
     assert found == ([f"the handler {str(script)!r} {fault}"] if fault else [])
+
+
+def test_with_run_as_only_what_holds_for_every_user_and_directory_is_a_warning(monkeypatch):
+    monkeypatch.setattr(os, "access", lambda *_: False)  # the daemon's user may run nothing
+    handlers = ["/bin/sh", "./in-its-home", "/no/page.sh"]
+    config = Config(plugins={"script": {"run_as": "root", "handlers": handlers}})
+    [warning] = advice.missing_programs(config, is_daemon=True)
+    assert warning.startswith("the handler '/no/page.sh' does not exist")
