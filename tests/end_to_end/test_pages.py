@@ -142,6 +142,7 @@ def test_versions_and_rollback(reader: Reader) -> None:
     (reader.folder / ".serfd-secret").write_text(f"{SECRET}\n")
     _, job, *options = (block.text for block in blocks(page) if block.language == "toml")
     job = job.replace('unit = "deploy@{version}.service"', 'command = ["true", "{version}"]')
+    job = job.replace('run_as = "root"', "")
     job += "".join(options) + 'drain_delay = "0s"\n'
     job = job.replace('"5s"', '"0s"').replace('"1m"', '"1s"')
     reader.start("host1", "10.0.0.1", RUNNER + job)

@@ -15,7 +15,7 @@ from tests.end_to_end.processes import until_is
 from tests.programs import require
 from tests.systemd import units
 from tests.systemd.conftest import installation
-from tests.systemd.guides import lines, share_the_job_secret, shown
+from tests.systemd.guides import KEY, lines, share_the_job_secret, shown
 from tests.systemd.machines import PROGRAMS, SOURCE, Machine, booted
 from tests.systemd.units import quoted
 from tests.systemd.whole_site import DEPLOY_LIMIT
@@ -105,7 +105,7 @@ def route_to_containers(edge: Machine, *apps: Machine) -> None:
     """Follow the guide as far as DNS, which tests/end_to_end/test_containers.py covers."""
     for name, host in zip(("edge", "app1", "app2"), (edge, *apps), strict=True):
         join = "" if host is edge else f'retry_join = ["{edge.address}"]\n'
-        host.configure(f'node_name = "{name}"\n{join}')
+        host.configure(f'node_name = "{name}"\nencrypt_key = "{KEY}"\n{join}')
         host.run("systemctl start serfd")
     for name, app in zip(("app1", "app2"), apps, strict=True):
         save(app, GUIDE, "[plugins.containers]")
@@ -130,7 +130,7 @@ def prepare_deploys(app: Machine) -> None:
     app.run(f"sed -i /^ExecStart/d {unit}; echo '{quoted(DEPLOYS, 'ExecStart=env')}' >> {unit}")
     image = quoted(DEPLOYS, "NAME:").replace("NAME", "busybox")
     app.run(f"sed -i 's/image: busybox/image: {image}/' /srv/shop/compose.yaml")
-    app.run(documented(DEPLOYS, "sh", "permissions"))
+    app.run(documented(DEPLOYS, "sh", "daemon-reload"))
 
 
 def import_serfd(host: Machine) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.end_to_end import http_load
+from tests.systemd.guides import KEY
 from tests.systemd.machines import PROGRAMS, Machine
 from tests.systemd.units import add_units, documented
 
@@ -25,6 +26,7 @@ retry_interval = "1s"
 port = 8080
 check = { http = "http://127.0.0.1:8080/health", interval = "1s" }
 """
+ENCRYPTED = f'encrypt_key = "{KEY}"\n'
 SECRET = "correct horse battery staple"
 RUNNER = f'[plugins.runner]\nsecret = "{SECRET}"\n'
 BOTH_LISTED = "[ $(grep -c :8080 /etc/haproxy/haproxy.cfg) = 2 ]"
@@ -40,12 +42,12 @@ def site(one: Machine, two: Machine, three: Machine) -> Iterator[None]:
         "cp /opt/serfd/lib/python3*/site-packages/serfd/packaged/templates/*.j2 /etc/serfd;"
         "systemctl start haproxy"
     )
-    one.configure(documented(page, "toml", "[plugins.template]"))
+    one.configure(ENCRYPTED + documented(page, "toml", "[plugins.template]"))
     one.run("systemctl start serfd")
     job = documented("guides/deploys.md", "toml", "drain =").replace('"5s"', '"0s"')
     for machine in (two, three):
         add_units(machine, UNITS)
-        machine.configure(f'{WEB}{RUNNER}{job}drain_delay = "500ms"')
+        machine.configure(f'{ENCRYPTED}{WEB}{RUNNER}{job}drain_delay = "500ms"')
         machine.run("systemctl enable --now web; systemctl start serfd")
         machine.run(documented("guides/deploys.md", "sh", "serfd-drain"))
     one.until(BOTH_LISTED)
