@@ -112,6 +112,7 @@ def test_a_generated_file_is_checked_and_reloaded_as_that_user(agents, border, o
         "reload": ["sh", "-c", f"id -un >{out}/new; mv {out}/new {out}/reloaded"],
         "allow_empty": True,
     }
+    agents.state_for = "all"  # or the launcher's lock file would be the host's, in /run
     agents.start("serfd", "n1", config={**KEY, "plugins": {"hosts": table}})
     until("the reload has run", (out / "reloaded").exists)
     assert (out / "reloaded").read_text() == "bin\n"
