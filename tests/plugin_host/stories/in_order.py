@@ -81,8 +81,7 @@ def replaced_events(record):
 def replaced_events_at_the_end(record):
     """Without `once`: a member's last call of a name is not for an event that it has replaced.
 
-    A replay may bring the older event again, but then the newer one must follow, unless a member
-    without a snapshot has asked for the whole past, and no other member has the newer one.
+    A replay may bring the older event again, but then the newer one must follow.
     """
     for life in record.lives:
         calls = [it for it in record.calls if it.life.member == life.member]
@@ -124,6 +123,9 @@ def _may_lead_with(life, call, record):
 
 
 def _can_follow(record, newer, replayed):
+    """It cannot if an operator skips it, or if the whole past is replayed and no other has it."""
+    if any(it.event is newer and it.life is replayed.life for it in record.skips):
+        return False
     if record.setup.has_snapshots or record.setup.joining != "replay":
         return True
     others = (it for it in record.lives if it.member != replayed.life.member)
