@@ -83,7 +83,7 @@ class Left(Struct, frozen=True):
     """The row's result for the time being, if there is no such instance."""
 
 
-class Detached(Struct, frozen=True):
+class Ongoing(Struct, frozen=True):
     """The work goes on, and later rows need not wait for it."""
 
     awaited: str
@@ -118,7 +118,7 @@ class GivenUp(Struct, frozen=True):
 
 
 WorkEnding: TypeAlias = Finished | WorkFailed | Left
-Succeeded: TypeAlias = Returned | Finished | Detached
+Succeeded: TypeAlias = Returned | Finished | Ongoing
 Failed: TypeAlias = CallFailed | WorkFailed
 CallEnding: TypeAlias = Succeeded | Failed | Postponed
 """How the plugin has dealt with an event that it has got."""

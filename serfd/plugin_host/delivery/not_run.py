@@ -8,6 +8,9 @@ or skip it. To add a reason, add a value below, and use it where the reason come
 | at the row's turn, in an option's `attempt` | return it as the `Ending`, as `Coordinator` does |
 | at any other time, as at a start or a stop | pass it to `Table.list_not_run` with the row |
 
+In the first case, the row warns like one whose call has failed. In the second, no handler has been
+asked, so a user event that none names is only a note; see `may_be_unwanted`.
+
 Nothing else needs to change. The texts are stored with the failed event, so no format does either.
 """
 

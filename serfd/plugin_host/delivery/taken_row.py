@@ -16,9 +16,9 @@ from serfd.events import ServiceEvent
 from serfd.plugin_host.delivery import not_run
 from serfd.plugin_host.delivery.deliveries import Deliveries
 from serfd.plugin_host.delivery.endings import (
-    Detached,
     Finished,
     Left,
+    Ongoing,
     Postponed,
     WorkEnding,
     WorkError,
@@ -100,7 +100,7 @@ class TakenRow:
         if self._lane() is not None:
             self._deliveries.results.list_early(self._row)
 
-    def end(self, ending: WorkEnding | Detached) -> None:
+    def end(self, ending: WorkEnding | Ongoing) -> None:
         """Take the ending of the work. Only `Work` calls this."""
         match ending:
             case Finished(state, detail, by):
@@ -109,7 +109,7 @@ class TakenRow:
                 self._failed(ending)
             case Left(failure):
                 self._left(failure)
-            case Detached(awaited):
+            case Ongoing(awaited):
                 if (lane := self._lane()) is not None:
                     self._table.detach(self._row, awaited)
                     lane.finish(ending)

@@ -4,7 +4,7 @@ A script outlasts its hook, and a post may wait for other members. So such a hoo
 the lane then waits for the work, without a time limit, and the work stores its progress in the
 row's records. It gets those back if the event comes again, even after a restart.
 
-The work is a coroutine that returns its ending, so no path through it can leave the row open:
+The work is a coroutine that returns its ending, so no path through it can forget to end the row:
 
 | it returns | if |
 |---|---|
@@ -24,7 +24,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from serfd.agent.fate import NO_RUNS, Runs
-from serfd.plugin_host.delivery.endings import Detached, WorkEnding
+from serfd.plugin_host.delivery.endings import Ongoing, WorkEnding
 from serfd.system.tasks import Tasks
 lazy from serfd.plugin_host.delivery.taken_row import TakenRow
 lazy from serfd.plugin_host.delivery.work_link import WorkLink
@@ -85,7 +85,7 @@ class Work:
 
 def _end(taken: "TakenRow", ending: WorkEnding | Continued) -> None:
     if isinstance(ending, Continued):
-        taken.end(Detached(ending.awaited))
+        taken.end(Ongoing(ending.awaited))
         _ = ending.rest.addCallback(taken.end).addErrback(_log_bug)
     else:
         taken.end(ending)
