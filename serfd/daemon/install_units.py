@@ -5,6 +5,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Mapping
+from glob import escape, glob
 from pathlib import Path
 
 import serfd
@@ -17,6 +18,9 @@ from serfd.system.storage.other_writers import OtherWriters
 
 UNIT_DIR = Path("/etc/systemd/system")
 
+_SOCKET = "serfd-run-as.socket"
+_RUN_AS_UNITS = (_SOCKET, "serfd-run-as@.service")
+
 
 def safe_launcher() -> list[str]:
     """Return the launcher's command for its unit; or warn, if others could make root run code.
@@ -24,10 +28,20 @@ def safe_launcher() -> list[str]:
     The launcher makes the same check at each run, but by then it has run that code.
     """
     others = OtherWriters()
-    libraries = os.path.dirname(os.__file__), os.path.dirname(serfd.__file__)
+    package = os.path.dirname(serfd.__file__)
+    standard = os.path.dirname(os.__file__)
     try:
-        verdicts = [others.of(path) for path in (sys.executable, sys.prefix, *library_folders())]
-        verdicts += [others.of(path, with_contents=True) for path in libraries]
+        # The launcher also looks for modules beside the package, which may be in a checkout.
+        home = os.path.dirname(package)
+        places = [sys.executable, f"{sys.prefix}/", f"{home}/", *glob(f"{escape(home)}/*")]
+        # These two files decide where Python finds its library.
+        places += [
+            f"{sys.prefix}/pyvenv.cfg",
+            *glob(f"{escape(os.path.dirname(standard))}/python*.zip"),
+        ]
+        verdicts = [others.of(path) for path in places]
+        for path in standard, package, *library_folders():
+            verdicts.append(others.of(path, with_contents=True))
     except OSError as error:
         verdicts = [str(error)]
     why = next(filter(None, verdicts), "")
@@ -39,7 +53,8 @@ def safe_launcher() -> list[str]:
 def install_units(units: Mapping[str, str]) -> str:
     """Install or renew units, given as texts by their names; return a report. Raises SerfdError.
 
-    This neither enables nor restarts serfd.
+    Earlier units for `run_as` are removed unless they are among them. This neither enables nor
+    restarts serfd.
     """
     if is_debian_package():
         raise SerfdError(
@@ -47,6 +62,12 @@ def install_units(units: Mapping[str, str]) -> str:
         )
     try:
         lines = [f"{UNIT_DIR / name}: {_install(UNIT_DIR / name, units[name])}\n" for name in units]
+        left_out = [UNIT_DIR / name for name in _RUN_AS_UNITS if name not in units]
+        for path in filter(Path.is_file, left_out):  # a masked unit is no file
+            if path.name == _SOCKET and has_systemd():
+                _systemctl("stop", _SOCKET)
+            old = path.replace(path.with_name(f"{path.name}.old"))
+            lines.append(f"{path}: removed; {old.name} has the previous text\n")
     except OSError as error:
         hint = "; run it as root" if isinstance(error, PermissionError) else ""
         raise SerfdError(
@@ -57,10 +78,8 @@ def install_units(units: Mapping[str, str]) -> str:
         _systemctl("daemon-reload")
         if _is_serfd_active():
             _systemctl("start", "serfd-tmp.service")  # so that even the next restart keeps /tmp
-            # So that `run_as` needs only a reload. The unit may be masked.
-            subprocess.call(
-                ["systemctl", "start", "serfd-run-as.socket"], stderr=subprocess.DEVNULL
-            )
+            if _SOCKET in units:  # so that `run_as` needs only a reload; the unit may be masked
+                subprocess.call(["systemctl", "start", _SOCKET], stderr=subprocess.DEVNULL)
     return "".join(lines)
 
 

@@ -13,6 +13,7 @@ from serfd.daemon.main import main
 PROGRAM = "/opt/a/bin/serfd"
 LAUNCHER = ["/opt/a/bin/python", "start.py"]
 UNITS = package_files.units(PROGRAM, LAUNCHER)
+WRITERS_OF = install_units.OtherWriters.of
 
 
 @pytest.fixture(autouse=True)
@@ -51,6 +52,35 @@ def test_an_installation_that_others_can_change_gets_no_launcher(folder, monkeyp
     assert main() == EXIT_DONE
     assert "units for run_as are left out, because /opt/a is ada's" in capsys.readouterr().err
     assert {path.name for path in folder.iterdir()} == package_files.units(PROGRAM).keys()
+
+
+@pytest.mark.parametrize("name", ["lib/tomli/__init__.py", "pyvenv.cfg"])
+def test_the_libraries_and_the_environment_are_checked(folder, monkeypatch, capsys, name):
+    def of(self, path, **how):
+        return WRITERS_OF(self, path, **how) if path.startswith(str(folder)) else ""
+
+    (folder / "lib/tomli").mkdir(parents=True)
+    (folder / name).touch(0o644)
+    monkeypatch.setattr(install_units.OtherWriters, "of", of)
+    monkeypatch.setattr(install_units, "library_folders", lambda: [str(folder / "lib")])
+    monkeypatch.setattr(sys, "prefix", str(folder))
+    assert install_units.safe_launcher() == LAUNCHER
+    (folder / name).chmod(0o666)
+    assert install_units.safe_launcher() == []
+    assert f"{name} is writable by others" in capsys.readouterr().err
+
+
+def test_an_earlier_launcher_is_removed_once_others_can_change_it(folder, monkeypatch):
+    assert main() == EXIT_DONE
+    calls = []
+    monkeypatch.setattr(install_units.OtherWriters, "of", lambda *_, **__: "/opt/a is ada's")
+    monkeypatch.setattr(install_units, "has_systemd", lambda: True)
+    monkeypatch.setattr(
+        install_units.subprocess, "call", lambda words, **_: calls.append(words) or 0
+    )
+    assert main() == EXIT_DONE
+    assert {path.suffix for path in folder.glob("serfd-run-as*")} == {".old"}
+    assert [words[1] for words in calls if "serfd-run-as.socket" in words] == ["stop"]
 
 
 def test_a_masked_unit_stays_masked(folder, capsys):
