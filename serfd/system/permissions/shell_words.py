@@ -20,6 +20,11 @@ _COMMENT_OR_WORD = re.compile(
     re.DOTALL,
 )
 """Only a `#` that begins a word begins a comment. shlex would also find one in `a#b` and `$#`."""
+_HERE_DOCUMENT = r"""(?ms)(?<!<)<<-?[ \t]*['"\\]?([\w.-]+)['"]?([^\n]*)\n.*?^\t*\1$"""
+_CASE_PATTERN = r"(?:\bcase\s[^\n;]*?\sin\s|;;&?)\s*\(?[^()\n;]*\)"
+_INNER_LINE = rf"`[^`]*`|{_SUBSTITUTION}"
+_PIECE = rf"(?s)(?<![^\s;])#[^\n]*|'[^']*'|\\.|{_DOUBLE_QUOTED}|{_INNER_LINE}|[<>=]\([^()]*\)"
+_QUOTED_OPERATOR = r"""'[;&|()<>\n]*'|"[;&|()<>\n]*"|\\[;&|()<>]"""
 _WRAPPERS: Mapping[str, tuple[int, tuple[str, ...]]] = {
     "command": (0, ()),
     "env": (0, ("-u", "--unset", "-C", "--chdir")),
@@ -64,6 +69,38 @@ def split_line(line: str) -> tuple[list[list[str]], list[str]]:
             kept.append(word)
     groups = groupby(kept, lambda word: not word.strip(";&|()\n"))
     return [list(group) for is_separator, group in groups if not is_separator], written
+
+
+def plain_lines(line: str) -> list[str]:
+    """Return a line without the parts in which `split_line` would take other words for programs.
+
+    These are here-documents, the patterns of `case`, quoted operators and command substitutions.
+    The lines of the substitutions follow.
+    """
+    inner: list[str] = []
+
+    def without_line(found: re.Match[str]) -> str:
+        text = found[0]
+        if text.startswith("\\"):
+            return text
+        if not text.startswith(("$((", "=")):  # arithmetic, or an array
+            inner.extend(plain_lines(text[1:-1] if text[0] == "`" else text[2:-1]))
+        return "=$_" if text[0] == "=" else "$_"
+
+    def plain(found: re.Match[str]) -> str:
+        text = found[0]
+        if re.fullmatch(_QUOTED_OPERATOR, text):
+            return "$_"
+        if text.startswith('"'):
+            return re.sub(rf"\\.|{_INNER_LINE}", without_line, text)
+        if text.startswith("#"):
+            return ""
+        return text if text.startswith("'") else without_line(found)
+
+    code = re.sub(_HERE_DOCUMENT, r"\2", line) if "<<" in line else line
+    while re.search(r"""[#'"\\`(]""", code) and (simpler := re.sub(_PIECE, plain, code)) != code:
+        code = simpler
+    return [re.sub(_CASE_PATTERN, " ; ", code) if "case" in code else code, *inner]
 
 
 def unwrapped(words: Sequence[str]) -> list[str]:

@@ -11,10 +11,10 @@ The stand-in connects to a socket, for which systemd starts a *launcher* as root
 `launcher`). A daemon that is root needs no socket: its stand-in starts the launcher. The launcher
 distrusts the daemon's user. It takes these steps:
 
-1. `reading` takes one request from the connection, and checks its types.
+1. `reading` takes one request from the connection, checks its types, and has its texts escaped.
 2. `root_config` reads the configuration afresh.
 3. `orders` finds the command that the request names, and builds its arguments and input.
-4. `paths` refuses what anybody but root could have changed.
+4. `paths` refuses what anybody but root could have changed, such as the `programs_in` it.
 5. `slots` keeps the number of runs within the table's limit.
 6. `program` starts the program, ends it when it is due, and returns its status.
 

@@ -16,8 +16,8 @@ from serfd.system.run_as.accounts import daemon_user
 from serfd.system.run_as.orders import Order, Orders
 from serfd.system.run_as.paths import Paths
 from serfd.system.run_as.program import Program
-from serfd.system.run_as.reading import Request, read_request
-from serfd.system.run_as.root_config import read_config
+from serfd.system.run_as.reading import Request, parsed_request, receive_request
+from serfd.system.run_as.root_config import read_config, require_run_as
 from serfd.system.run_as.slots import slot
 from serfd.system.run_as.stand_in import REFUSED
 
@@ -37,10 +37,13 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
     subject = "a request"
     try:
         user = daemon_user(daemon, link)
-        request = read_request(link)
-        subject = f"[plugins.{cut(request.table)}]"
+        content, outputs = receive_request(link)
         paths = Paths(user)
-        orders = Orders(read_config(config, paths), request.table, user, paths)
+        top = read_config(config, paths)
+        require_run_as(top)  # before the parser, which a request can keep busy
+        request = parsed_request(content, outputs)
+        subject = f"[plugins.{cut(request.table)}]"
+        orders = Orders(top, request.table, user, paths)
         if request.kind == "check":
             orders.check(request.fields["commands"])
             paths.check_installation()
@@ -49,13 +52,16 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
             order = orders.find(request)
             subject += f" {order.label} as {order.user.pw_name}"
             paths.check_installation()  # last, since the steps before may import more
-            with slot(lock_file, [*config, request.table, *order.queue], order.concurrency):
+            queues = [[*config, request.table, *queue] for queue in order.queues]
+            with slot(lock_file, queues, order.concurrency):
                 reply = str(_run(order, request, link, subject))
     except (ConfigError, OSError) as error:
         _log(f"{subject}: refused: {error}")
         reply = f"{REFUSED} {escape_line(str(error))}"
     with suppress(OSError):  # the stand-in has gone
         link.sendall(f"{reply}\n".encode())
+    # An unread socket in the connection could make `close` linger, but not the process's exit.
+    link.detach()
 
 
 def _run(order: Order, request: Request, link: socket.socket, subject: str) -> int:

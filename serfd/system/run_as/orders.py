@@ -5,7 +5,6 @@ The functions raise ConfigError.
 
 import os
 import pwd
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -19,15 +18,14 @@ from serfd.system.handlers.handler import command
 from serfd.system.handlers.script_event import ScriptEvent
 from serfd.system.handlers.table import Table
 from serfd.system.handlers.written import WrittenFile, WrittenScripts
-from serfd.system.permissions.shell_words import split_line, unwrapped
 from serfd.system.run_as.accounts import DaemonUser, program_user
+from serfd.system.run_as.known_keys import check_keys
 from serfd.system.run_as.paths import Paths
+from serfd.system.run_as.programs_in import name_for_log
 from serfd.system.run_as.reading import Request
 from serfd.system.run_as.refusal import Refusal
 from serfd.system.run_as.requests import digest, digests_of
 from serfd.system.subprocesses.command import argv_of
-
-_PLAIN_PATH = re.compile(r"[\w./+@-]+", re.ASCII)
 
 
 class Order(NamedTuple):
@@ -39,8 +37,8 @@ class Order(NamedTuple):
     argv: Sequence[str]
     timeout: float
     """Seconds; 0 is no limit."""
-    queue: Sequence[str]
-    """Names the runs of its table that count towards `concurrency`."""
+    queues: Sequence[Sequence[str]]
+    """It needs a place in one of these queues of its table, each of which has `concurrency`."""
     concurrency: int = 1
     stdin: bytes | None = None
     """None stands for /dev/null."""
@@ -56,6 +54,7 @@ class Orders:
         self._daemon = daemon
         self._paths = paths
         self._plugin = written.plugin_of(top, name)
+        check_keys(top, name, self._plugin)
 
     def find(self, request: Request) -> Order:
         """Return the order for a request that is no check."""
@@ -106,12 +105,11 @@ class Orders:
             self._paths.check_command(words, user)
             # A script gets its events one after the other, and only queries side by side.
             if event.kind == "query":
-                queue, concurrency = ["queries", script], scripts.concurrency
-                concurrency *= max(1, sum(each.script == script for each in scripts.handlers))
+                queues, concurrency = _query_queues(scripts, script, event), scripts.concurrency
             else:
-                queue, concurrency = ["events", script if scripts.concurrency > 1 else ""], 1
-            label = f"{_program_of(words)} for {event.kind}"
-            return Order(label, user, argv, scripts.timeout, queue, concurrency, event.input)
+                queues, concurrency = [["events", script if scripts.concurrency > 1 else ""]], 1
+            label = f"{name_for_log(words, user)} for {event.kind}"
+            return Order(label, user, argv, scripts.timeout, queues, concurrency, event.input)
         raise self._lacks(f"no such handler for {event.kind}")
 
     def _scripts_for(
@@ -153,7 +151,19 @@ class Orders:
             argv = job.program.argv(values)
         except ValueError as error:
             raise Refusal(f"job {shown(name)}: {error}") from None
-        return Order(f"the job {shown(name)}", user, argv, job.timeout, ["job", name])
+        if values:
+            # A value may complete a path of root's. By itself, it may be any text.
+            naming = [
+                full for word, full in zip(job.program.words, argv, strict=True) if "/" in word
+            ]
+            try:
+                self._paths.check_command(argv, user, naming=naming)
+            except Refusal:  # its message would have the value
+                raise Refusal(
+                    f"job {shown(name)}: these values lead to a program or a path that others can "
+                    "change; choose other values, or let only root write there"
+                ) from None
+        return Order(f"the job {shown(name)}", user, argv, job.timeout, [["job", name]])
 
     def _for_file(self, wanted: str, step: str) -> Order:
         file = written.file_of(self._top, self._name)
@@ -161,16 +171,18 @@ class Orders:
         line = file.commands.get(step)
         if line is None or digest(file.run_as, line) != wanted:
             raise self._lacks(f"another command or user for {step}")
-        files = self._generated_files()
-        targets = {os.path.normpath(each.target) for each in files}
-        self._paths.check_command(argv_of(line), user, {*targets, *map(os.path.dirname, targets)})
+        files = [each for each in self._generated_files() if each.run_as == file.run_as]
+        sharing = [each for each in files if _command_of(each, step) == _command_of(file, step)]
+        generated = {os.path.normpath(each.target) for each in files}
+        generated |= {os.path.dirname(os.path.normpath(each.target)) for each in sharing}
+        self._paths.check_command(argv_of(line), user, generated=generated)
         if step == "check":
-            new = file_commands.helper_file(_real_target(file), self._name, file_commands.NEW)
-            return Order(step, user, argv_of(line, new), file.timeouts[step], [step])
+            real = self._paths.behind_roots_links(file.target)
+            new = file_commands.helper_file(real, self._name, file_commands.NEW)
+            return Order(step, user, argv_of(line, new), file.timeouts[step], [[step]])
         # Files with the same command get one reload, within the longest of their limits.
-        sharing = [each for each in files if _reload_of(each) == _reload_of(file)]
         timeout = max(each.timeouts[step] for each in sharing)
-        return Order(step, user, argv_of(line), timeout, [step])
+        return Order(step, user, argv_of(line), timeout, [[step]])
 
     def _generated_files(self) -> list[WrittenFile]:
         files = []
@@ -196,21 +208,13 @@ def _names_in(folder: str) -> list[str]:
         return []
 
 
-def _program_of(words: Sequence[str]) -> str:
-    """Return the program of a script's file or line. Its other words may be secret."""
-    commands = split_line(words[-1])[0] if len(words) > 1 else [list(words)]
-    programs = (each[0] for each in map(unwrapped, commands) if each and each[0] != "cd")
-    return next(programs, "a script")
+def _query_queues(scripts: WrittenScripts, script: str, query: ScriptEvent) -> list[list[str]]:
+    """Return a queue for each handler that gives a query to a script, or that of its file."""
+    handlers = [each for each in scripts.handlers if each.script == script]
+    numbers = [at for at, each in enumerate(handlers) if each.times(query.kind, query.name)]
+    numbers.sort(key=lambda at: handlers[at].times(query.kind, ""))  # those for all queries last
+    return [["queries", script, str(number)] for number in numbers or [0]]
 
 
-def _reload_of(file: WrittenFile) -> tuple[str, ...]:
-    return file.run_as, *argv_of(file.commands.get("reload", ()))
-
-
-def _real_target(file: WrittenFile) -> str:
-    """Return a generated file's path behind any links, which the daemon may have made."""
-    real = os.path.realpath(file.target)
-    # It may become part of a line for the shell, and quoting it does not help inside of quotes.
-    if real != os.path.normpath(file.target) and not _PLAIN_PATH.fullmatch(real):
-        raise Refusal(f"{file.target} leads to a path with unusual characters; name that as target")
-    return real
+def _command_of(file: WrittenFile, step: str) -> list[str]:
+    return list(argv_of(file.commands.get(step, ())))

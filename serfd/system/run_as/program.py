@@ -1,7 +1,7 @@
 """`Program`: runs an `Order` as cron would, and ends it when it is due.
 
-The program leads a session of its own. The launcher reaps it only after the last signal, so until
-then no other process can get the id of its group.
+The program leads a session of its own. If it exits, what it has left in the background goes on. If
+it is signalled, by whomever, the launcher ends all its descendants, and waits for them.
 """
 
 import _socket as socket
@@ -15,10 +15,11 @@ from contextlib import suppress
 from math import inf
 from typing import NoReturn
 
+from serfd.system.run_as.descendants import adopt_orphans, groups_of_children
 from serfd.system.run_as.orders import Order
-from serfd.system.run_as.paths import PATH
+from serfd.system.run_as.programs_in import PATH
+from serfd.system.run_as.refusal import Refusal
 from serfd.system.run_as.stand_in import REFUSED
-from serfd.system.subprocesses.proc_stat import GROUP, STATE, stat_fields
 
 KILL_AFTER = 5.0
 """Seconds from SIGTERM to SIGKILL, as for the daemon's own programs."""
@@ -38,7 +39,11 @@ class Program:
         self._pid = 0
         self._terminate_at = inf
         self._kill_at = inf
-        self._was_signalled = False
+        self._status: int | None = None
+        self._signal = 0
+        """What the program's processes get; 0 while they may run."""
+        self._terminated: set[int] = set()
+        """The groups that have got SIGTERM."""
         self._is_cut_off = False
         """Whether the launcher has ended the program without the stand-in's request."""
         self._poll = select.poll()
@@ -53,7 +58,7 @@ class Program:
         return bool(self._poll.poll(0))
 
     def start(self, outputs: Sequence[int]) -> int:
-        """Return the process id. Raises OSError."""
+        """Return the process id. Raises Refusal and OSError."""
         user = self._order.user
         groups = os.getgrouplist(user.pw_name, user.pw_gid)
         self._signals, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -63,27 +68,29 @@ class Program:
             signal.signal(number, lambda *_: None)
         stdin = self._open_input()
         self._lifeline = os.pipe()
-        has_begun, begins = os.pipe()
+        errors, report = os.pipe()
+        adopt_orphans()
         self._pid = os.fork()
         if self._pid == 0:
-            self._become_program([stdin, *outputs], groups)
-        for file in stdin, begins, *outputs:
+            self._become_program([stdin, *outputs], groups, report)
+        for file in stdin, report, *outputs:
             os.close(file)
-        os.read(has_begun, 1)  # from now on, the group exists
+        if why := os.read(errors, _READ_SIZE):  # otherwise, the group exists from now on
+            os.waitpid(self._pid, 0)
+            raise Refusal(f"cannot start the program as {user.pw_name}: {why.decode()}")
         if self._order.timeout:
             self._terminate_at = time.monotonic() + self._order.timeout
         return self._pid
 
     def wait(self) -> int:
-        """Return the exit status, or minus the signal. After a signal, outwait the whole group."""
-        while not self._has_exited():
-            self._serve(_WAIT_MAX)
-        self._terminate_at = inf
-        while self._was_signalled and _group_lives(self._pid):
-            self._serve(_GROUP_POLL_INTERVAL)
+        """Return the exit status, or minus the signal. After a signal, outwait all descendants."""
+        while self._reap() and (self._status is None or self._signal):
+            self._send_signal()
+            self._serve(_GROUP_POLL_INTERVAL if self._signal else _WAIT_MAX)
         for end in self._lifeline:  # what it has left in the background goes on
             fcntl.fcntl(end, fcntl.F_SETFL, 0)
-        status = os.waitstatus_to_exitcode(os.waitpid(self._pid, 0)[1])
+        status = self._status
+        assert status is not None
         # A program that tidies up may well exit with 0, and no daemon may know that it was ended.
         return -signal.SIGTERM if self._is_cut_off and status >= 0 else status
 
@@ -98,8 +105,10 @@ class Program:
         self._write_input()
         return theirs
 
-    def _become_program(self, streams: Sequence[int], groups: Sequence[int]) -> NoReturn:
-        """In the fork, turn into the program."""
+    def _become_program(
+        self, streams: Sequence[int], groups: Sequence[int], report: int
+    ) -> NoReturn:
+        """In the fork, turn into the program, or write the reason to the pipe `report`."""
         user = self._order.user
         try:
             for number, stream in enumerate(streams):
@@ -119,30 +128,42 @@ class Program:
             os.execve("/bin/sh", argv, _environment(self._order))
         except (OSError, ValueError) as error:
             why = error.strerror if isinstance(error, OSError) else "it has a NUL character"
-            os.write(2, f"serfd: cannot start the program as {user.pw_name}: {why}\n".encode())
+            os.write(report, str(why).encode())
         finally:
             os._exit(REFUSED)
 
-    def _has_exited(self) -> bool:
-        return os.waitid(os.P_PID, self._pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+    def _reap(self) -> bool:
+        """Reap the children that have ended; return whether any are left."""
+        try:
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                if ended[0] == self._pid and self._status is None:
+                    self._status = os.waitstatus_to_exitcode(ended[1])
+                    if self._status < 0:  # such as SIGPIPE, which the daemon can cause
+                        self._terminate()
+        except ChildProcessError:
+            return False
+        return True
 
     def _serve(self, seconds: float) -> None:
-        """Wait for at most so long, and do what has become due."""
+        """Wait for at most so long, and note which signal has become due."""
         left = min(self._terminate_at, self._kill_at) - time.monotonic()
-        for file, _ in self._poll.poll(1000 * max(0.0, min(seconds, left))):
+        ready = self._poll.poll(1000 * max(0.0, min(seconds, left)))
+        if not self._reap() or (self._status is not None and not self._signal):
+            return  # it has ended in time
+        for file, events in ready:
             if file == self._input:
                 self._write_input()
             elif file != self._signals:
-                self._read_link()
+                self._heed_link(events)
             elif signal.SIGTERM in os.read(file, _READ_SIZE):  # from systemd or an operator
                 self._terminate_at = -inf
         now = time.monotonic()
-        if now >= self._terminate_at and not self._has_exited():
-            self._is_cut_off = True
+        if now >= self._terminate_at:
+            self._is_cut_off = self._is_cut_off or self._status is None
             self._terminate()
         if now >= self._kill_at:
             self._kill_at = inf
-            self._signal(signal.SIGKILL)
+            self._signal = signal.SIGKILL
 
     def _write_input(self) -> None:
         try:
@@ -157,25 +178,35 @@ class Program:
             os.close(self._input)
             self._input = -1
 
-    def _read_link(self) -> None:
-        """Send SIGTERM for whatever the stand-in says, and SIGKILL if it has gone."""
-        with suppress(OSError):
-            if self._link.recv(_READ_SIZE):
-                self._terminate()
-                return
-        self._poll.unregister(self._link)
-        self._signal(signal.SIGKILL)
+    def _heed_link(self, events: int) -> None:
+        """Choose SIGTERM for whatever the stand-in says, and SIGKILL if it has gone.
+
+        The link is never read, since the daemon's user could make that block.
+        """
+        if events & (select.POLLHUP | select.POLLERR):
+            self._poll.unregister(self._link)
+            self._signal = signal.SIGKILL
+        else:
+            self._poll.modify(self._link, select.POLLHUP)
+            self._terminate()
 
     def _terminate(self) -> None:
         self._terminate_at = inf
-        if not self._was_signalled:
+        if not self._signal:
             self._kill_at = time.monotonic() + KILL_AFTER
-            self._signal(signal.SIGTERM)
+            self._signal = signal.SIGTERM
 
-    def _signal(self, number: int) -> None:
-        self._was_signalled = True
-        with suppress(ProcessLookupError):  # the fork has failed before it had a group
-            os.killpg(self._pid, number)
+    def _send_signal(self) -> None:
+        """Signal the children's groups. As those end, the launcher adopts the next generation."""
+        if not self._signal:
+            return
+        groups = groups_of_children()
+        if self._signal == signal.SIGTERM:
+            groups -= self._terminated
+            self._terminated |= groups
+        for group in groups:
+            with suppress(ProcessLookupError):  # the child has just left it
+                os.killpg(group, self._signal)
 
 
 def _environment(order: Order) -> Mapping[str, str]:
@@ -201,13 +232,3 @@ def _die_with_launcher(lifeline: Sequence[int]) -> None:
         fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
         fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
-
-
-def _group_lives(group: int) -> bool:
-    """Whether a group has a process besides zombies, which a signal 0 would count."""
-    for pid in filter(str.isdigit, os.listdir("/proc")):
-        with suppress(OSError, IndexError):  # it has just ended
-            fields = stat_fields(pid)
-            if int(fields[GROUP]) == group and fields[STATE] != b"Z":
-                return True
-    return False

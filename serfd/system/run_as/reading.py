@@ -4,9 +4,11 @@ Everything here comes from the daemon's user. No error quotes a value, since the
 """
 
 import _socket as socket
+import fcntl
 import json
 import os
 import re
+import resource
 import stat
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -16,6 +18,7 @@ from typing import Any, NamedTuple
 from serfd.system.handlers.handler import EVENTS, SERVICE_CHANGED, SERVICE_UPDATED
 from serfd.system.handlers.script_event import ChangeLine, MemberLine, ScriptEvent
 from serfd.system.handlers.written import FILE_STEPS
+from serfd.system.run_as import escaping
 from serfd.system.run_as.refusal import Refusal
 from serfd.system.run_as.requests import VERSION
 from serfd.system.run_as.stand_in import SIZE_BYTES
@@ -25,8 +28,16 @@ SIZE_MAX = 8 << 20
 """Bytes of a request; enough for an event that lists 10,000 members with 500 bytes of tags each."""
 TIME_MAX = 10.0
 """Seconds in which all of a request must have arrived."""
+MEMORY_MAX = 96 << 20
+"""Bytes of data that the launcher may have while it parses a request."""
+VARIABLES_MAX = 64 << 10
+"""Bytes of the fields that become a script's variables."""
 
 _PIPES = 2
+_FILES_MAX = 253
+"""The most descriptors that Linux passes in one message."""
+_PORT_MAX = 65535
+_ONLY_PIPES = "a request must bring the writing ends of two anonymous pipes, and no other file"
 _INT_SIZE = 4
 _HEALTHS = (None, "passing", "warning", "critical", "maint")
 
@@ -52,56 +63,81 @@ class Request(NamedTuple):
             name=fields["name"],
             ltime=fields["ltime"],
             payload=bytes.fromhex(fields["payload"]),
-            members=[MemberLine(*member) for member in fields["members"]],
-            changes=[ChangeLine(*change) for change in fields["changes"]],
+            members=[escaping.member_line(MemberLine(*each)) for each in fields["members"]],
+            changes=[escaping.change_line(ChangeLine(*each)) for each in fields["changes"]],
         )
 
 
-def read_request(link: socket.socket) -> Request:
-    """Raises Refusal and OSError."""
+def receive_request(link: socket.socket) -> tuple[bytes, list[int]]:
+    """Return a request's bytes and its pipes. Raises Refusal and OSError."""
     deadline = time.monotonic() + TIME_MAX
     try:
-        link.settimeout(TIME_MAX)
-        head, outputs = _receive_pipes(link)
+        link.setsockopt(socket.SOL_SOCKET, socket.SO_OOBINLINE, 1)  # so that no byte is skipped
+        head, outputs = _receive_piece(link, SIZE_BYTES, deadline)
+        if len(outputs) != _PIPES or not all(map(_is_output_pipe, outputs)):
+            raise Refusal(_ONLY_PIPES)
         size = int.from_bytes(head + _receive(link, SIZE_BYTES - len(head), deadline))
         if size > SIZE_MAX:
             raise Refusal(f"the request has {size} bytes, expected at most {SIZE_MAX}")
         content = _receive(link, size, deadline)
     except TimeoutError:
         raise Refusal(f"the request has not arrived within {TIME_MAX:g} s") from None
-    fields = _parsed(content)
+    return content, outputs
+
+
+def parsed_request(content: bytes, outputs: Sequence[int]) -> Request:
+    """Raises Refusal."""
+    # In memory, nested lists take fifty times the size of their JSON.
+    soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
+    limit = MEMORY_MAX if soft == resource.RLIM_INFINITY else min(soft, MEMORY_MAX)
+    resource.setrlimit(resource.RLIMIT_DATA, (limit, hard))
+    try:
+        fields = _parsed(content)
+    except MemoryError:
+        raise Refusal(f"the request needs more than {MEMORY_MAX >> 20} MiB of memory") from None
+    finally:
+        resource.setrlimit(resource.RLIMIT_DATA, (soft, hard))
     return Request(fields["kind"], fields["table"], fields, outputs)
 
 
-def _receive_pipes(link: socket.socket) -> tuple[bytes, list[int]]:
-    room = socket.CMSG_LEN(_PIPES * _INT_SIZE)
-    head, attached, flags, _ = link.recvmsg(SIZE_BYTES, room, socket.MSG_CMSG_CLOEXEC)
+def _receive_piece(link: socket.socket, size: int, deadline: float) -> tuple[bytes, list[int]]:
+    """Return at most `size` bytes, and all descriptors that come with them.
+
+    The kernel would close those that find no room, and closing a socket can block for hours. So the
+    unwanted ones stay open until the process exits.
+    """
+    left = deadline - time.monotonic()
+    if left <= 0:
+        raise TimeoutError
+    link.settimeout(left)
+    room = socket.CMSG_SPACE(_FILES_MAX * _INT_SIZE)
+    piece, attached, _, _ = link.recvmsg(size, room, socket.MSG_CMSG_CLOEXEC)
     files = [
         file
         for level, kind, numbers in attached
         if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS)
         for file in memoryview(numbers).cast("i")
     ]
-    if flags & socket.MSG_CTRUNC or len(files) != _PIPES or not all(map(_is_pipe, files)):
-        raise Refusal("a request must bring two anonymous pipes, and no other file")
-    return head, files
+    return piece, files
 
 
-def _is_pipe(file: int) -> bool:
-    """A program's `>/dev/stdout` would open any other file anew, with the program's rights."""
+def _is_output_pipe(file: int) -> bool:
+    """A program's `>/dev/stdout` would open any other file anew, with the program's rights.
+
+    Some programs, such as editors, take commands from a stderr that they can read.
+    """
     is_nameless = os.readlink(f"/proc/self/fd/{file}").startswith("pipe:[")
-    return is_nameless and stat.S_ISFIFO(os.fstat(file).st_mode)
+    is_pipe = is_nameless and stat.S_ISFIFO(os.fstat(file).st_mode)
+    return is_pipe and fcntl.fcntl(file, fcntl.F_GETFL) & os.O_ACCMODE == os.O_WRONLY
 
 
 def _receive(link: socket.socket, size: int, deadline: float) -> bytes:
     """Return exactly `size` bytes. What follows them asks for a signal."""
     content = bytearray()
     while len(content) < size:
-        left = deadline - time.monotonic()
-        if left <= 0:
-            raise TimeoutError
-        link.settimeout(left)
-        piece = link.recv(size - len(content))
+        piece, files = _receive_piece(link, size - len(content), deadline)
+        if files:
+            raise Refusal(_ONLY_PIPES)
         if not piece:
             raise Refusal("the request is incomplete")
         content += piece
@@ -142,6 +178,8 @@ def _check_parts(fields: Mapping[str, Any]) -> None:
     for name in "name", "ltime", "payload", "changes", "members":
         if fields[name] and name not in own:
             raise Refusal(f"the event {event} has no {name}")
+    if len(json.dumps([fields["name"], fields["node"], fields["tags"]])) > VARIABLES_MAX:
+        raise Refusal(f"the event's variables have more than {VARIABLES_MAX} bytes")
 
 
 def _is_text(value: object) -> bool:
@@ -173,8 +211,8 @@ def _is_ip(value: object) -> bool:
 def _is_host_and_port(value: object) -> bool:
     if not isinstance(value, str):
         return False
-    found = re.fullmatch(r"(?:\[(.+)\]|([^:]+)):[0-9]{1,5}", value)
-    if found is None:
+    found = re.fullmatch(r"(?:\[(.*:.*)\]|([^:]+)):([0-9]{1,5})", value)
+    if found is None or int(found[3]) > _PORT_MAX:
         return False
     return _is_ip(found[1]) if found[1] else _is_ip(found[2]) or is_service_address(found[2])
 

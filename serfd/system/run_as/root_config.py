@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from serfd.base.denials import OUTDATED
 from serfd.base.user_files import why_unreadable
 from serfd.config import files
 from serfd.config.outside import FROM_ENV, OUTSIDE_TABLES, OutsideText
@@ -25,8 +26,10 @@ def read_config(places: Sequence[str], paths: Paths) -> Table:
     for place in places:
         paths.roots_own(place)
     sources = []
+    verifies: object = True
     for file, table in files.unfetched(places, stand_in=paths.roots_own):
         sources.append((file, table))
+        verifies = table.get(_VERIFIES, verifies)
         for origin in OUTSIDE_TABLES:
             if isinstance(table.get(origin), dict):
                 outside = _unfetched(table[origin], file, origin, paths)
@@ -35,15 +38,24 @@ def read_config(places: Sequence[str], paths: Paths) -> Table:
                     listed = Table({_HANDLERS: outside[_HANDLERS]})
                     outside[_HANDLERS] = [Unfetched(partial(listed.texts, _HANDLERS))]
                 sources.append((file, outside))
+                if origin != FROM_ENV:  # only the daemon has its variables, and it checks them
+                    verifies = outside.get(_VERIFIES, verifies)
     top = Table(files.Tables(sources).merged)
-    # Only the daemon has its variables, and it makes this check too.
-    is_outside = isinstance(top.values.get(_VERIFIES), Unfetched)
-    is_variable = is_outside and _VERIFIES in top.table(FROM_ENV).values
     check_protection(
         has_key=bool(top.values.get("encrypt_key") or top.values.get("keyring_file")),
-        verifies_incoming=is_variable or top.flag(_VERIFIES, default=True),
+        verifies_incoming=Table({_VERIFIES: verifies}).flag(_VERIFIES, default=True),
     )
     return top
+
+
+def require_run_as(top: Table) -> None:
+    """Raise Refusal unless some table has the key `run_as`."""
+    if not _has_run_as(top.table("plugins").values):
+        raise Refusal(f"the files that the launcher reads have no run_as; {OUTDATED}")
+
+
+def _has_run_as(table: object) -> bool:
+    return isinstance(table, dict) and ("run_as" in table or any(map(_has_run_as, table.values())))
 
 
 def _unfetched(names: Any, file: str, origin: str, paths: Paths, place: str = "") -> Any:

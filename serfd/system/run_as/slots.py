@@ -22,13 +22,13 @@ _OFFSET_BYTES = 7
 
 
 @contextmanager
-def slot(lock_file: str, queue: Sequence[str], count: int) -> Iterator[None]:
-    """Hold one of a queue's `count` slots. Raises Refusal and OSError."""
-    first = int.from_bytes(sha256(ascii(list(queue)).encode()).digest()[:_OFFSET_BYTES])
+def slot(lock_file: str, queues: Sequence[Sequence[str]], count: int) -> Iterator[None]:
+    """Hold one slot of some queues, each of which has `count`. Raises Refusal and OSError."""
+    offsets = [_first_offset(queue) + number for queue in queues for number in range(count)]
     deadline = time.monotonic() + WAIT_MAX
     file = os.open(lock_file, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     try:
-        while not any(_take(file, first + number) for number in range(count)):
+        while not any(_take(file, offset) for offset in offsets):
             if time.monotonic() > deadline:
                 runs = "it is" if count == 1 else f"{count} runs, all that concurrency allows, are"
                 raise Refusal(f"{runs} still running")
@@ -36,6 +36,10 @@ def slot(lock_file: str, queue: Sequence[str], count: int) -> Iterator[None]:
         yield
     finally:
         os.close(file)
+
+
+def _first_offset(queue: Sequence[str]) -> int:
+    return int.from_bytes(sha256(ascii(list(queue)).encode()).digest()[:_OFFSET_BYTES])
 
 
 def _take(file: int, offset: int) -> bool:

@@ -18,7 +18,7 @@ lazy from pathlib import Path
 from serfd.base.user_files import user_name
 lazy from serfd.system.storage.mounts import Mounts
 
-_LINKS_MAX = 40
+LINKS_MAX = 40
 """The most symbolic links in one path, as in Linux."""
 ACCESS_LIST = "system.posix_acl_access"
 
@@ -68,7 +68,7 @@ class OtherWriters:
                 status = os.lstat(target)
             except FileNotFoundError, PermissionError:  # just removed, or we cannot run it
                 continue
-            yield self._writers(target, status, may_be_sticky=False)
+            yield self.of_entry(target, status, may_be_sticky=False)
             if with_contents and stat.S_ISDIR(status.st_mode):
                 # Root's __pycache__ may be closed to us. Editors' locks are links to nowhere.
                 with suppress(PermissionError), os.scandir(target) as entries:
@@ -81,11 +81,11 @@ class OtherWriters:
     def _on_the_way(self, path: str, *, may_be_sticky: bool) -> str:
         key = path, may_be_sticky
         if key not in self._passed:
-            self._passed[key] = self._writers(path, os.lstat(path), may_be_sticky=may_be_sticky)
+            self._passed[key] = self.of_entry(path, os.lstat(path), may_be_sticky=may_be_sticky)
         return self._passed[key]
 
-    def _writers(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
-        """Judge a file by its owner and mode, and if those admit others, also by its mount."""
+    def of_entry(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
+        """Judge one file by its owner and mode, and if those admit others, also by its mount."""
         why = self._writers_by_mode(path, status, may_be_sticky=may_be_sticky)
         # systemd sets INVOCATION_ID for its services. There, ProtectSystem= makes mounts read-only
         # for the service alone, so a read-only mount says nothing about other users.
@@ -153,7 +153,7 @@ class OtherWriters:
 def passed(path: str) -> Iterator[str]:
     """Yield each directory and link that the kernel passes to open a path, and last its target."""
     place = "/"
-    parts = _parts(path)
+    parts = parts_of(path)
     links = 0
     while parts:
         entry = os.path.normpath(os.path.join(place, parts.pop(0)))
@@ -161,15 +161,16 @@ def passed(path: str) -> Iterator[str]:
             place = entry
         else:
             links += 1
-            if links > _LINKS_MAX:
+            if links > LINKS_MAX:
                 raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
-            parts[:0] = _parts(os.readlink(entry))
+            parts[:0] = parts_of(os.readlink(entry))
         if parts:
             yield entry
     yield place
 
 
-def _parts(path: str) -> list[str]:
+def parts_of(path: str) -> list[str]:
+    """Return the names in a path, after a `/` if it is absolute."""
     names = [name for name in path.split("/") if name not in ("", ".")]
     return ["/", *names] if path.startswith("/") else names
 

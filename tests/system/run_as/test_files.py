@@ -1,17 +1,22 @@
 """Rules 5, 6 and 10 of the border: only root's files count, and only as they are now."""
 
+import json
 import os
 import re
 import shutil
 import struct
+import sys
 from pathlib import Path
 
 import pytest
 
 import serfd
+from plugins import hosts, prometheus_sd, runner, script, template
+from plugins.runner.jobs import Job
+from serfd.plugin_host.loading.options import PluginOptions
 from serfd.system.handlers.table import Table
-from serfd.system.run_as import requests
-from tests.system.run_as.border import DAEMON, EVENT, KEY, OTHER, for_script
+from serfd.system.run_as import known_keys, requests
+from tests.system.run_as.border import DAEMON, EVENT, KEY, OTHER, acting_as, for_script
 
 pytestmark = pytest.mark.slow
 
@@ -88,6 +93,21 @@ def test_a_check_notices_a_command_that_only_the_daemon_has(border):
     )
 
 
+def test_a_table_or_a_job_with_an_unknown_key_runs_nothing(border):
+    assert "unknown key 'enabled'" in border.refusal(border.script("id", more="enabled = false"))
+    assert "unknown key 'timout'" in border.refusal(border.job(["id"], more='timout = "1s"'))
+
+
+def test_the_launcher_knows_the_keys_of_the_plugins():
+    assert set(known_keys.OPTIONS.split()) == set(PluginOptions._fields)
+    assert set(known_keys.OF_JOBS.split()) == set(Job.__struct_encode_fields__)
+    for module in hosts, prometheus_sd, runner, script, template:
+        classes = [each for each in vars(module).values() if isinstance(each, type)]
+        (settings,) = {each.Settings for each in classes if "Settings" in vars(each)}
+        listed = known_keys.OF_PLUGINS[module.__name__.removeprefix("plugins.")]
+        assert set(listed.split()) == set(settings.__struct_encode_fields__)
+
+
 # 6. Only root may change them.
 
 
@@ -160,7 +180,26 @@ def test_a_program_that_the_daemon_can_change_is_refused(border, name, opened):
 
 
 @pytest.mark.parametrize(
-    "line", ["{0}", "true && nice {0} -v", "sh {0}", "bash -ec '. {0}'", "cd {1} && ./ok"]
+    "line",
+    [
+        "{0}",
+        "true && nice {0} -v",
+        "sh {0}",
+        "bash -ec '. {0}'",
+        "cd {1} && ./ok",
+        "sh -e {0}",
+        "bash -- {0}",
+        "cd -- {1} && ./ok",
+        "env -C {1} ./ok",
+        "env a-b=c {0}",
+        "PATH={1}:$PATH ok",
+        "export PATH={1}:$PATH; ok",
+        "~/../..{0}",
+        "$HOME/../..{0}",
+        'echo "$({0})"',
+        "case a in a) {0};; esac",
+        ": <<E\nit's\nE\n{0}",
+    ],
 )
 def test_a_program_may_be_its_users_but_no_third_ones(border, line):
     program = border.write("ok", PROGRAM, 0o755)
@@ -173,6 +212,96 @@ def test_a_program_may_be_its_users_but_no_third_ones(border, line):
 def test_a_missing_program_is_refused_only_where_others_could_add_it(border):
     assert border.ask(border.script(f"{border.folder}/missing/ok")).status == 127
     assert "/tmp is writable by others" in border.refusal(border.script("/tmp/serfd-missing"))
+
+
+def test_the_way_to_a_missing_program_is_checked(border):
+    (border.folder / "link").symlink_to("/usr/serfd-missing")
+    give(border.folder / "link", OTHER)
+    assert "link belongs to the user bin" in border.refusal(border.script(f"{border.folder}/link"))
+
+
+COMES_AND_GOES = """
+import os, runpy, sys
+path, lstat, calls = {path!r}, os.lstat, []
+def late_lstat(name, **how):
+    if name == path:
+        calls.append(name)
+        if len(calls) not in {seen!r}:
+            raise FileNotFoundError(2, "gone")
+    return lstat(name, **how)
+os.lstat = late_lstat
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+
+
+@pytest.mark.parametrize("seen", [(), (1,), (2,), (3,), (4,)], ids=str)
+def test_a_file_that_comes_and_goes_in_a_sticky_directory_is_refused(border, seen):
+    """Only the `seen` calls of lstat find the file, as if the daemon's user won each race."""
+    program = border.write("sticky/ok", PROGRAM, 0o755)
+    program.parent.chmod(0o1777)
+    give(program)
+    (border.folder / "link").symlink_to(program)
+    racing = border.write("racing.py", COMES_AND_GOES.format(path=str(program), seen=seen))
+    border.launcher = [sys.executable, "-I", "-S", racing, *border.launcher[-2:]]
+    assert "sticky" in border.refusal(border.job([f"{border.folder}/link"]))
+
+
+def test_a_sticky_directory_is_the_daemons_unless_its_unit_closes_it(border):
+    file = border.write("sticky/roots", "text\n")
+    file.parent.chmod(0o1777)
+    assert border.output(border.script(f"cat {file}")) == "text\n"
+    assert "can write to" in border.refusal(border.script(f"cat {file.parent}/later"))
+
+
+def test_a_value_leads_to_no_file_of_the_daemons(border):
+    def job(program, app):
+        words = [program, f"{border.folder}/{{app}}/ok", "{note}"]
+        more = 'arguments = { app = "[a-z]+", note = ".*" }'
+        return border.job(words, more=more, app=app, note=f"{border.state} is full")
+
+    border.write("shop/ok", PROGRAM)
+    with acting_as(DAEMON):
+        border.write("state/ok", PROGRAM)
+    assert border.output(job("sh", "shop")) == "root\n"
+    for program in "sh", "cat":
+        assert "these values lead to" in border.refusal(job(program, "state"))
+    assert "state" not in border.log()
+
+
+def test_another_tables_file_opens_no_directory_of_the_daemons(border):
+    line = f"ls {border.state}"
+    border.configure(f"""
+        plugins.hosts = {{ run_as = "root", reload = {json.dumps(line)} }}
+        plugins.prometheus_sd.target = "{border.state}/targets.json"
+    """)
+    assert "can write to" in border.refusal(requests.for_file("hosts", "root", "reload", line))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "true $(date +%F) {0}/page",
+        'true "$(dirname "$(pwd)")" `echo a; echo` {0}/page',
+        "case a in /tmp) :;; {0}/page) :;; esac",
+        ": <<-'E'\n{0}/page is new\n\tE",
+        "true ';' {0}/page \\; {0}/page '' {0}/page",
+        "cd /tmp && true $((4/2)) # it's a comment",
+        "bash -c 'pages=({0}/page); true <(true) {0}/page'",
+        "{0} 2>&- || true",
+    ],
+)
+def test_no_other_word_is_taken_for_a_program(border, line):
+    page = border.write("www/page", "")
+    give(page, OTHER)
+    give(page.parent, OTHER)
+    assert border.output(border.script(line.format(page.parent))) == ""
+
+
+def test_the_interpreter_of_a_script_is_no_third_users(border):
+    give(border.write("shell", PROGRAM, 0o755), OTHER)
+    program = border.write("ok", f"#!{border.folder}/shell\n", 0o755)
+    assert "shell belongs to the user bin" in border.refusal(border.script(str(program)))
 
 
 def test_the_interpreter_of_a_script_is_checked(border):
@@ -246,6 +375,14 @@ def test_the_daemons_own_user_and_an_unknown_one_are_refused(border):
 def test_nothing_runs_in_a_cluster_that_admits_strangers(border, settings, why):
     border.write("etc/serfd.toml", settings)
     assert why in border.refusal(border.script("id"))
+
+
+def test_a_variable_hides_no_setting_that_admits_strangers(border):
+    border.write("etc/a.toml", 'from_env.encrypt_verify_incoming = "V?"')
+    assert border.output(border.script("true")) == ""
+    no = border.write("no", "false")
+    border.write("etc/b.toml", f'from_file.encrypt_verify_incoming = "{no}"')
+    assert "encrypt_verify_incoming = false" in border.refusal(border.script("true"))
 
 
 @pytest.mark.parametrize(

@@ -23,6 +23,8 @@ ALWAYS = """
     system.run_as system.run_as.accounts system.run_as.launcher system.run_as.orders
     system.run_as.paths system.run_as.program system.run_as.reading system.run_as.refusal
     system.run_as.requests system.run_as.root_config system.run_as.slots system.run_as.stand_in
+    system.run_as.descendants system.run_as.escaping system.run_as.known_keys
+    system.run_as.programs_in
     system.storage system.storage.other_writers
     system.subprocesses system.subprocesses.command system.subprocesses.proc_stat
     system.subprocesses.shebang

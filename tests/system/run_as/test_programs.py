@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ from serfd.base.denials import RUN_AS_REFUSAL
 from serfd.system.run_as import program, stand_in
 from serfd.system.subprocesses.process import KILL_AFTER
 from tests.end_to_end.processes import until
-from tests.system.run_as.border import EVENT, changed, for_script, until_gone
+from tests.system.run_as.border import DAEMON, EVENT, acting_as, changed, for_script, until_gone
 
 pytestmark = pytest.mark.slow
 
@@ -37,15 +38,58 @@ def test_the_timeout_of_a_job_ends_it(border):
     assert border.ask(border.job(["sleep", "900"], more='timeout = "0.1s"')).status == -15
 
 
-def test_a_child_that_outlives_sigterm_is_killed_and_its_group_kept_until_then(border):
-    line = "(trap '' TERM; echo $$; exec sleep 900) & wait"
-    run = border.start(border.script(line))
-    leader = run.line()
+def test_a_child_that_outlives_sigterm_is_killed_and_awaited(border):
+    run = border.start(border.script("""sh -c 'trap "" TERM; echo $$; exec sleep 900' & wait"""))
+    child = run.line()
     run.link.send(stand_in.TERMINATE)
-    until_gone(leader)
-    assert Path(f"/proc/{leader}").exists()  # not reaped, so no other process can get the id
     assert run.end().status == -signal.SIGTERM
-    assert not Path(f"/proc/{leader}").exists()
+    assert not Path(f"/proc/{child}").exists()
+
+
+@pytest.mark.parametrize("wrapper", ["timeout 20", "setsid -w"])
+@pytest.mark.parametrize("is_hangup", [False, True])
+def test_work_in_another_group_or_session_ends_with_the_script(border, wrapper, is_hangup):
+    run = border.start(border.script(f"{wrapper} sh -c 'echo $$; exec sleep 20'; echo done"))
+    child = run.line()
+    run.link.shutdown(socket.SHUT_RDWR if is_hangup else socket.SHUT_WR)
+    run.launcher.wait()
+    assert not Path(f"/proc/{child}").exists()
+
+
+def test_a_script_that_dies_of_its_closed_output_takes_its_children_along(border):
+    run = border.start(border.script("sleep 20 & while echo $!; do :; done"))
+    child = run.line()
+    run.output.close()
+    run.launcher.wait()
+    assert not Path(f"/proc/{child}").exists()
+
+
+def test_an_urgent_byte_does_not_block_the_launcher(border):
+    run = border.start(border.script("echo runs; sleep 3; echo late", more='timeout = "2s"'))
+    run.line()
+    run.link.send(b"x", socket.MSG_OOB)
+    assert run.end() == (-signal.SIGTERM, "", "")
+
+
+def test_the_launcher_takes_no_file_from_the_link_while_the_program_runs(border):
+    """If it did, it would also close that file, which can block."""
+    run = border.start(
+        border.script("trap 'echo asked' TERM; echo runs; while :; do sleep 0.1; done 2>&-")
+    )
+    run.line()
+    with acting_as(DAEMON):
+        kept, passed = socket.socketpair()
+    with kept, passed:
+        socket.send_fds(run.link, [stand_in.TERMINATE], [passed.fileno()])
+        passed.close()
+        assert run.line() == "asked"
+        with pytest.raises(BlockingIOError):  # its other end is still open
+            kept.recv(1, socket.MSG_DONTWAIT)
+
+
+def test_a_program_that_cannot_start_is_refused_without_a_write_to_the_daemons_pipe(border):
+    request = border.job(["true", "{a}"], more='arguments.a = "x+"', a="x" * 200_000)
+    assert "Argument list too long" in border.refusal(request)
 
 
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGSTOP, signal.SIGUSR1])
@@ -116,7 +160,37 @@ def test_a_handler_has_one_event_and_as_many_queries_as_concurrency_allows(borde
     assert "still running" in border.refusal(for_script(line, EVENT._replace(name="b")))
 
 
+def test_a_query_gets_no_slot_of_another_handler_with_the_same_script(border):
+    line = "echo runs; exec sleep 900"
+    border.configure(f"""
+        [plugins.a]
+        plugin = "script"
+        run_as = "root"
+        concurrency = 1
+        handlers = ["query:a={line}", "query:b={line}"]
+    """)
+    assert border.start(for_script(line, QUERY)).line() == "runs"
+    assert border.start(for_script(line, QUERY)).line() == ""
+    assert border.start(for_script(line, QUERY._replace(name="b"))).line() == "runs"
+
+
 # 9. The log.
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "env my-token=sesame true",
+        "A=`echo sesame` true",
+        "A=${B:-open sesame} true",
+        "A=$(echo x)sesame true",
+        "echo STATE/sesame",
+    ],
+)
+def test_no_piece_of_a_command_line_is_logged(border, line):
+    border.ask(border.script(line.replace("STATE", str(border.state))))
+    assert "[plugins.a]" in border.log()
+    assert "sesame" not in border.log()
 
 
 def test_each_start_end_and_refusal_is_logged_without_values_or_command_lines(border):

@@ -9,7 +9,7 @@ import pytest
 
 from serfd.system.handlers.script_event import ChangeLine, MemberLine, ScriptEvent
 from serfd.system.run_as import reading, requests
-from tests.system.run_as.border import EVENT, OTHER, changed, for_script
+from tests.system.run_as.border import DAEMON, EVENT, OTHER, acting_as, changed, for_script
 
 pytestmark = pytest.mark.slow
 
@@ -60,6 +60,7 @@ def test_a_command_without_run_as_does_not_run(border):
         plugins.a = { plugin = "script", handlers = ["id"] }
         plugins.runner.jobs.j.command = ["id"]
         plugins.hosts.reload = "id"
+        plugins.b = { plugin = "script", run_as = "root" }
     """)
     for user in "root", "":
         for request in (
@@ -109,7 +110,20 @@ def test_a_field_that_is_unknown_or_invalid_is_refused(border, fields, why):
 
 @pytest.mark.parametrize("content", [b"[]", b"{", b"\xff", b"[" * 100_000], ids=len)
 def test_what_is_no_object_is_refused(border, content):
+    border.script("id")
     assert "no object" in border.refusal(content)
+
+
+def test_a_request_is_parsed_within_a_limit_on_memory_and_only_where_run_as_is_used(border):
+    nested = b"[" + b"[[[[[[[[{}]]]]]]]]," * 440_000 + b"0]"
+    assert "have no run_as" in border.refusal(nested)
+    border.script("id")
+    assert "MiB of memory" in border.refusal(nested)
+
+
+def test_the_variables_have_a_limit(border):
+    request = changed(border.script("true"), tags={"a": "x" * reading.VARIABLES_MAX})
+    assert "variables have more than" in border.refusal(request)
 
 
 def test_a_request_that_is_too_long_is_refused_before_it_is_read(border):
@@ -193,11 +207,45 @@ def test_a_value_never_chooses_the_program(border):
 def test_a_members_line_cannot_be_forged(border):
     assert border.output(border.script("cat", JOIN)) == "n2\t10.0.0.2\tweb\trole=web\n"
     forged = JOIN._replace(members=[MemberLine("a\t1.1.1.1\nb", "fd00::2", {})])
-    assert border.output(for_script("cat", forged)) == "a\\t1.1.1.1\\nb\tfd00::2\t\t\n"
+    assert border.output(for_script("cat", forged)) == "a%091.1.1.1%0Ab\tfd00::2\t\t\n"
     for address in "0.0.0.0/0 }; flush ruleset", "fe80::1%$(id)", "10.0.0.2\n", "":
         request = changed(for_script("cat", JOIN), members=[["n2", address, {}]])
         assert "members is invalid" in border.refusal(request)
     assert "has no payload" in border.refusal(changed(for_script("cat", JOIN), payload="41"))
+
+
+@pytest.mark.parametrize(
+    "reader",
+    [
+        'while read name address rest; do echo "$address"; done',
+        'while read -r line; do echo "$line" | cut -f2; done',
+        """tr '\\t' '\\037' | awk -F '\\037' '{print $2}'""",
+        "awk '{print $2}'",
+        'cd /; while read -r line; do set -- $line; echo "$2"; done',
+    ],
+)
+def test_no_name_or_role_passes_for_an_address(border, reader):
+    names = "", "a b", "a\x1fb", "a\\", "a\\tb", "a\u2028b", "*"
+    members = [MemberLine(name, "10.0.0.2", {"role": "web\\"}) for name in names]
+    output = border.output(border.script(reader, JOIN._replace(members=members)))
+    assert output == "10.0.0.2\n" * len(names)
+
+
+def test_ordinary_names_and_tags_stay_as_they_are(border):
+    event = JOIN._replace(members=[MemberLine("köln-1.a_b:2", "10.0.0.2", {"a": 'b, "c" 5%'})])
+    assert border.output(border.script("cat", event)) == event.input.decode()
+
+
+def test_an_odd_instance_neither_forges_an_address_nor_blocks_the_others(border):
+    odd = CHANGE._replace(service="a b", id="", member="c\x1fd")
+    event = UPDATE._replace(changes=[odd, CHANGE._replace(address="--flush:80")])
+    assert border.output(border.script("awk '{print $4}'", event)) == "[fd00::2]:80\nnone\n"
+
+
+@pytest.mark.parametrize("address", ["a:99999", "[1.2.3.4]:80"])
+def test_a_malformed_address_of_an_instance_is_refused(border, address):
+    event = UPDATE._replace(changes=[CHANGE._replace(address=address)])
+    assert "changes is invalid" in border.refusal(border.script("cat", event))
 
 
 def test_an_instances_line_cannot_be_forged(border):
@@ -215,14 +263,19 @@ def test_a_long_input_arrives_whole(border):
     assert border.output(border.script("wc -l", JOIN._replace(members=members))) == "10000\n"
 
 
-def test_a_link_of_the_daemons_puts_no_command_into_a_check(border):
-    line = "echo '{}'"
-    target = border.state / "peers"
-    border.configure(
-        f'plugins.hosts = {{ run_as = "root", target = "{target}", check = "{line}" }}'
-    )
-    target.symlink_to(border.state / "$(id)")
-    assert "unusual characters" in border.refusal(requests.for_file("hosts", "root", "check", line))
+def test_only_roots_links_choose_the_file_of_a_check(border):
+    def check(target):
+        border.configure(
+            f'plugins.hosts = {{ run_as = "root", target = "{target}", check = "echo {{}}" }}'
+        )
+        return requests.for_file("hosts", "root", "check", "echo {}")
+
+    (border.folder / "link").symlink_to("state/peers")
+    assert border.output(check(border.folder / "link")).startswith(f"{border.state}/.peers.")
+    with acting_as(DAEMON):
+        (border.state / "peers").symlink_to(border.etc / "any")
+    for target in border.state / "peers", border.folder / "link":
+        assert "peers is a link that others than root" in border.refusal(check(target))
 
 
 # 4. Descriptors are anonymous pipes.
@@ -237,7 +290,7 @@ def test_no_file_but_an_anonymous_pipe_is_lent(border):
     regular = os.open(precious, os.O_RDONLY)
     named = os.open(border.state / "pipe:[1]", os.O_RDWR)
     try:
-        for other in regular, named, first.fileno():
+        for other in regular, named, first.fileno(), reading_end:
             assert "two anonymous pipes" in border.refusal(request, files=[pipe, other])
         for count in 1, 3:
             assert "two anonymous pipes" in border.refusal(request, files=[pipe] * count)
@@ -245,6 +298,15 @@ def test_no_file_but_an_anonymous_pipe_is_lent(border):
         for file in reading_end, pipe, regular, named, first.detach(), second.detach():
             os.close(file)
     assert precious.read_text() == "as it was"
+
+
+def test_no_file_may_come_with_the_rest_of_a_request(border):
+    request = border.script("true")
+    run, pipe = border.connect()
+    socket.send_fds(run.link, [len(request).to_bytes(4)], [pipe, pipe])
+    socket.send_fds(run.link, [request], [pipe])
+    os.close(pipe)
+    assert "no other file" in run.end().why
 
 
 def test_a_request_has_no_command_line(border):
