@@ -44,7 +44,10 @@ MOUNTS = {
         "/run/host/volume is writable by others; run chmod go-w /run/host/volume",
     ),
     "a read-only view of a directory": ("chmod 777 'my plugins'; bind 'my plugins' ro", OPEN),
-    "the sandbox of a service": (f"{SECRET}; export INVOCATION_ID=1", OPEN),
+    "the sandbox of a service": (
+        f"{SECRET}; export INVOCATION_ID=1",
+        "/run/my plugins is writable by others; choose another directory",  # a tmpfs is sticky
+    ),
     "a volume that a writable mount covers": (
         f"{SECRET}; mount -t tmpfs -o mode=755 none /run; mkdir -m 777 '/run/my plugins'",
         OPEN,
@@ -82,6 +85,7 @@ def test_a_read_only_root_is_no_volume(tmp_path):
     mount -t tmpfs -o mode=755 none {tmp_path}; cd {tmp_path}
     mkdir -p proc "run/my plugins"; chmod 777 "run/my plugins"
     mount --rbind /proc proc; mount -o remount,ro .
-    "$0" -c "import os, serfd.system.storage.other_writers; os.chroot('.'); $1"
+    modules="pathlib, serfd.system.storage.mounts, serfd.system.storage.other_writers"
+    "$0" -c "import os, $modules; os.chroot('.'); $1"
     """
     assert in_namespace(script).stdout.startswith(f"{OPEN} where that file system is writable")
