@@ -275,7 +275,7 @@ class Ledger:
     def called(self, poll: Poll, items: Sequence[Item], date: float) -> None:
         """Note that this node's hook has handled `items`, at `date` in seconds since 1970.
 
-        The date orders the calls of the two sides of a partition; nothing else relies on it.
+        The date orders the calls and events of the two sides of a partition.
         """
         for item in items:
             number = max(poll.last_call, self._last_call(item.subject), int(date * 1000)) + 1

@@ -7,6 +7,7 @@ A member that stays up is never told that, not even after a partition: it owes i
 """
 
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from math import inf
 from typing import NamedTuple
@@ -21,6 +22,7 @@ from serfd.plugin_host.once import turns
 from serfd.plugin_host.once.change_history import digest_of
 from serfd.plugin_host.once.ledger import Ledger
 from serfd.plugin_host.once.messages import ItemQuestion, Passed
+from serfd.plugin_host.once.poller import Poller
 from serfd.protocol.serf.recent_ring import RING_SIZE
 from serfd.protocol.serf.user_events import event_digest
 
@@ -45,6 +47,7 @@ class Passing:
     _agent: Agent
     _table: Table
     _ledger: Ledger
+    _poller: Poller
 
     def __post_init__(self) -> None:
         self._started_on = self._table.date()
@@ -99,9 +102,9 @@ class Passing:
         since = failure.ended_at
         rows = chain(self._table.ended, self._table.failed.values())
         later = (row for row in rows if _ltime_of(row) > ltime and row.ended_at >= since)
-        called = (row for row in later if row.attempts or row.state in HANDLED)
-        # The end of a partition also brings events that the other side has handled long before.
-        if any(self._ledger.handled_at(row.event) >= failure.arrived_at for row in called):
+        called = (row.event for row in later if row.attempts or row.state in HANDLED)
+        has_run_earlier = partial(self._poller.has_run_across_partition, before=failure.arrived_at)
+        if not all(map(has_run_earlier, called)):
             return True
         return self._has_called(from_ltime=ltime + 1, since=since)
 

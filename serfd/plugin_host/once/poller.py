@@ -18,7 +18,7 @@ from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer, Topic
 from serfd.base.bounded import BoundedMap
 from serfd.events import MemberEvent, UserEvent
-from serfd.plugin_host.once.change_history import Item, user_item
+from serfd.plugin_host.once.change_history import Item, digest_of, user_item
 from serfd.plugin_host.once.ledger import PAUSE, Ledger, Poll
 from serfd.plugin_host.once.member_view import MemberView
 from serfd.plugin_host.once.messages import GOES_LAST, ITEMS_MAX, OnceAnswer, OnceQuestion, Purpose
@@ -69,6 +69,16 @@ class Poller:
     def is_from_failed(self, digest: bytes) -> bool:
         """Return whether an item is among the latest that a failed member has gossiped."""
         return digest in self._from_failed
+
+    def has_run_across_partition(self, event: object, *, before: float) -> bool:
+        """Return whether the end of a partition has brought an event that was handled by a date.
+
+        Such an event has passed no later one, however high its Lamport time. Clocks may differ or
+        be set, so the date is not consulted for an event that gossip has brought as it was sent.
+        """
+        if not isinstance(event, UserEvent) or self._ledger.handled_at(event) >= before:
+            return False
+        return event in self.from_state_exchange or self.is_from_failed(digest_of(event))
 
     async def ask_before_call(
         self, poll: Poll, event: MemberEvent | UserEvent, waiting: Callable[[], Iterable[object]]
