@@ -24,7 +24,8 @@ def overtaken_events(record):
     """No call begins while an older event is still to be called at a member that can run it.
 
     An event has no turn if it has reached that member after a newer one, as a coalescing event may,
-    or if a newer one has already passed it, as happens while the member is away.
+    or if a newer one has already passed it, as happens while the member is away. Nor has it one if
+    the caller was still coalescing it when the newer one came.
     """
     for life in record.lives:
         waits = record.waits(life)
@@ -37,6 +38,8 @@ def overtaken_events(record):
             for older in takewhile(lambda it, call=call: it.ltime < call.event.ltime, waits):
                 since, until = waits[older]
                 if not _share_a_member(record, older, call.event, call.sees):
+                    continue
+                if older.coalesces and _waits_behind(call.life, older, call.event):
                     continue
                 if since < asked_at and call.began < until and not _is_passed(record, older, call):
                     yield f"{call} overtakes {older}, which waits at {life}"
@@ -94,6 +97,10 @@ def replaced_events_at_the_end(record):
 def _share_a_member(record, event, other, members):
     both = (event, other)
     return any(all(record.chosen_during(one, member)[-1] for one in both) for member in members)
+
+
+def _waits_behind(life, event, other):
+    return [it for it in life.mailbox if it in (event, other)] == [other, event]
 
 
 def _poll_time(record, call):
