@@ -97,7 +97,7 @@ def test_a_users_test_can_import_each_public_module(programs, tmp_path):
 
 
 def test_the_installation_has_each_unit_and_the_example_configuration(programs, tmp_path):
-    names = "from serfd.base.package_files import units; print(*units('/usr/bin/serfd'))"
+    names = "from serfd.base.package_files import units; print(*units('/usr/bin/serfd', ['run']))"
     installed = run(programs / "python", "-c", names, cwd=tmp_path).split()
     assert sorted(installed) == sorted(os.listdir(ROOT / "packaging/systemd"))
     example = run(programs / "serfd", "--example-config", cwd=tmp_path)
