@@ -1,4 +1,4 @@
-"""Finds the files whose code a command plainly runs. SECURITY.md lists the spellings.
+"""Finds the files whose code a command plainly runs.
 
 This only catches mistakes. Where a word does not tell which file it is, nothing is found.
 """
@@ -9,8 +9,14 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from serfd.system.permissions.shell_words import line_for_shell, plain_lines, split_line, unwrapped
-from serfd.system.run_as.refusal import Refusal
+from serfd.system.permissions.shell_words import (
+    line_for_shell,
+    plain_lines,
+    split_command,
+    split_line,
+    split_with_parentheses,
+    unwrapped,
+)
 from serfd.system.subprocesses.shebang import first_line
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -41,14 +47,14 @@ class _Place(NamedTuple):
 
 
 def programs_in(words: Sequence[str], user: pwd.struct_passwd) -> Iterator[str]:
-    """Yield each file's absolute path, and only then read its `#!` line. Raises Refusal."""
+    """Yield each file's absolute path, and only then read its `#!` line."""
     return _of_command(words, _start(user))
 
 
 def name_for_log(words: Sequence[str], user: pwd.struct_passwd) -> str:
     """Return the program of a script's file or line. A word that is no program may be secret."""
-    commands = _commands(plain_lines(words[-1])[0]) if len(words) > 1 else [list(words)]
-    for command in filter(None, map(_without_prefix, commands)):
+    commands = split_line(plain_lines(words[-1])[0])[0] if len(words) > 1 else [list(words)]
+    for command in filter(None, map(unwrapped, commands)):
         files = _located(command[0], _start(user))
         if any(os.path.isfile(file) and os.access(file, os.X_OK) for file in files):
             return command[0]
@@ -66,13 +72,14 @@ def _start(user: pwd.struct_passwd) -> _Place:
 
 
 def _of_command(words: Sequence[str], place: _Place) -> Iterator[str]:
-    command = _without_prefix(words)
-    prefix = words[: len(words) - len(command)]
-    if prefix and not _ASSIGNMENT.match(prefix[0]):
-        yield from _located(prefix[0], place)  # a wrapper such as env
+    prefix, command = split_command(words)
+    for part in prefix:
+        if not _ASSIGNMENT.match(part[0]):
+            yield from _located(part[0], place)  # a wrapper such as env
+        place = _after(part, place)
     if not command or place.nesting > _NESTING_MAX:
         return
-    place = _after(prefix, place)._replace(nesting=place.nesting + 1)
+    place = place._replace(nesting=place.nesting + 1)
     program, *arguments = command
     for file in _located(program, place):
         yield file
@@ -82,14 +89,23 @@ def _of_command(words: Sequence[str], place: _Place) -> Iterator[str]:
     name = os.path.basename(program)
     code = line_for_shell(arguments) if _SHELL.fullmatch(name) else None
     if code is not None:
-        for part in plain_lines(code):
-            yield from _of_line(part, place._replace(is_in_shell=True))
+        for plain in plain_lines(code):
+            yield from _of_line(plain, place._replace(is_in_shell=True))
     elif script := _script_of(name, arguments):
-        yield from _located(os.path.join(place.folder, script), place)
+        in_path = _located(script, place) if name in (".", "source") else []
+        yield from in_path or _located(os.path.join(place.folder, script), place)
 
 
 def _of_line(line: str, place: _Place) -> Iterator[str]:
-    for written in _commands(line):
+    """A line that cannot be parsed has no programs. If it is wrong, the shell will say so."""
+    outer: list[_Place] = []
+    for written in split_with_parentheses(line)[0]:
+        if written == ["("]:
+            outer.append(place)
+            continue
+        if written == [")"]:  # a subshell's `cd` ends with it
+            place = outer.pop() if outer else place
+            continue
         words = [_expanded(word, place.home) for word in written]
         yield from _of_command(words, place)
         name, *arguments = unwrapped(words) or [""]
@@ -101,23 +117,8 @@ def _of_line(line: str, place: _Place) -> Iterator[str]:
             place = _after(words, place)
 
 
-def _commands(line: str) -> list[list[str]]:
-    commands = split_line(f":\n{line}")[0]
-    if not commands:
-        raise Refusal("a line for the shell has an open quote; close it, or move it into a script")
-    return commands[1:]
-
-
 def _expanded(word: str, home: str) -> str:
     return os.path.expanduser(with_home(word, home))
-
-
-def _without_prefix(words: Sequence[str]) -> list[str]:
-    """Like `unwrapped`, but `env` also takes names that a shell would not, such as `a-b=c`."""
-    command = unwrapped(words)
-    while command and _ASSIGNMENT.match(command[0]):
-        command = unwrapped(command[1:])
-    return command
 
 
 def _after(prefix: Sequence[str], place: _Place) -> _Place:
@@ -127,7 +128,7 @@ def _after(prefix: Sequence[str], place: _Place) -> _Place:
             parts = word.removeprefix("PATH=").split(":")
             search = (place.search if part in ("$PATH", "${PATH}") else part for part in parts)
             place = place._replace(search=":".join(search))
-        elif option := re.fullmatch(r"(?:-C|--chdir=?)(.*)", word):
+        elif option := re.fullmatch(r"(?:-[iv]*C|--chdir=?)(.*)", word):
             place = place._replace(folder=os.path.join(place.folder, option[1] or following))
     return place
 

@@ -199,6 +199,13 @@ def test_a_program_that_the_daemon_can_change_is_refused(border, name, opened):
         'echo "$({0})"',
         "case a in a) {0};; esac",
         ": <<E\nit's\nE\n{0}",
+        "a=$(echo ')' \"(\"); {0}",
+        "timeout -vk 1 60 {0}",
+        "env -iC {1} ./ok",
+        "env -S '{0} a'",
+        "PATH={1}:$PATH; . ok",
+        "true;</dev/null {0}",
+        "cd {1}; (cd /usr); (./ok)",
     ],
 )
 def test_a_program_may_be_its_users_but_no_third_ones(border, line):
@@ -207,6 +214,13 @@ def test_a_program_may_be_its_users_but_no_third_ones(border, line):
     line = line.format(program, border.folder)
     assert border.output(border.script(line, user=OTHER.pw_name)) == f"{OTHER.pw_name}\n"
     assert f"belongs to the user {OTHER.pw_name}" in border.refusal(border.script(line))
+
+
+@pytest.mark.parametrize("before", ["nice", "A=b"])
+def test_each_wrapper_is_checked(border, before):
+    wrapper = border.write("timeout", PROGRAM, 0o755)
+    give(wrapper, OTHER)
+    assert "belongs to the user bin" in border.refusal(border.script(f"{before} {wrapper} 5 true"))
 
 
 def test_a_missing_program_is_refused_only_where_others_could_add_it(border):
@@ -254,6 +268,13 @@ def test_a_sticky_directory_is_the_daemons_unless_its_unit_closes_it(border):
     assert "can write to" in border.refusal(border.script(f"cat {file.parent}/later"))
 
 
+def test_a_command_may_name_a_sticky_directory_itself(border):
+    sessions = border.write("sessions/new", "").parent
+    sessions.chmod(0o1733)
+    line = f"df -h /dev/shm >/dev/null; find {sessions} {sessions}/ -mmin +24 -delete"
+    assert border.output(border.script(line)) == ""
+
+
 def test_a_value_leads_to_no_file_of_the_daemons(border):
     def job(program, app):
         words = [program, f"{border.folder}/{{app}}/ok", "{note}"]
@@ -289,6 +310,12 @@ def test_another_tables_file_opens_no_directory_of_the_daemons(border):
         "cd /tmp && true $((4/2)) # it's a comment",
         "bash -c 'pages=({0}/page); true <(true) {0}/page'",
         "{0} 2>&- || true",
+        "s=$(cut -d')' -f2 /proc/1/stat); v=$(uname -v | sed 's/)//')",
+        'true "$(echo "1) done")" "${{x:-"it\'s"}}" {0}/page',
+        r"""bash -c "true \$'it\\'s' {0}/page" """,
+        "(cd /tmp && true); bin/serfd-missing 2>&- || true",
+        "true $(( (1+(2))*3 )) {0}/page",
+        "flock -xw 5 {0}/page true",
     ],
 )
 def test_no_other_word_is_taken_for_a_program(border, line):
