@@ -17,6 +17,7 @@ distrusts the daemon's user. It takes these steps:
 4. `paths` refuses what anybody but root could have changed, such as the `programs_in` it.
 5. `slots` keeps the number of runs within the table's limit.
 6. `program` starts the program, ends it when it is due, and returns its status.
+7. `relay` copies the program's output to the stand-in's pipes meanwhile.
 
 tests/system/run_as/test_imports.py lists all that the launcher may import.
 """

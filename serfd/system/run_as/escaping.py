@@ -9,9 +9,11 @@ import re
 from serfd.system.handlers.script_event import ChangeLine, MemberLine
 
 _ABSENT = "none"
-_IN_TEXT = re.compile(r"[^ -~]|\\")
-_IN_NAME = re.compile(r"""[^!-~]|[\\'"*?\[]""")
-"""Names precede the address, so each must also stay one word."""
+_IN_TEXT = re.compile(r"[^ -~]|\\|%(?=[0-9A-Fa-f]{2})")
+"""A `%` that looks like an escape gets one, so that a script can undo them all."""
+_IN_NAME = re.compile(rf"""{_IN_TEXT.pattern}|[ '"*?\[]|\A[-+]""")
+"""Names precede the address, so each must also stay one word, which `echo` and `set` do not take
+for an option."""
 
 
 def member_line(member: MemberLine) -> MemberLine:

@@ -16,7 +16,8 @@ from serfd.system.run_as.accounts import daemon_user
 from serfd.system.run_as.orders import Order, Orders
 from serfd.system.run_as.paths import Paths
 from serfd.system.run_as.program import Program
-from serfd.system.run_as.reading import Request, parsed_request, receive_request
+from serfd.system.run_as.reading import parsed_request, receive_request
+from serfd.system.run_as.relay import Relay
 from serfd.system.run_as.root_config import read_config, require_run_as
 from serfd.system.run_as.slots import slot
 from serfd.system.run_as.stand_in import REFUSED
@@ -41,7 +42,7 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
         paths = Paths(user)
         top = read_config(config, paths)
         require_run_as(top)  # before the parser, which a request can keep busy
-        request = parsed_request(content, outputs)
+        request = parsed_request(content)
         subject = f"[plugins.{cut(request.table)}]"
         orders = Orders(top, request.table, user, paths)
         if request.kind == "check":
@@ -54,7 +55,9 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
             paths.check_installation()  # last, since the steps before may import more
             queues = [[*config, request.table, *queue] for queue in order.queues]
             with slot(lock_file, queues, order.concurrency):
-                reply = str(_run(order, request, link, subject))
+                relay = Relay(outputs)
+                reply = str(_run(order, relay.outputs, link, subject))
+            relay.flush()  # only now, since the daemon's user can make it wait
     except (ConfigError, OSError) as error:
         _log(f"{subject}: refused: {error}")
         reply = f"{REFUSED} {escape_line(str(error))}"
@@ -64,12 +67,12 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
     link.detach()
 
 
-def _run(order: Order, request: Request, link: socket.socket, subject: str) -> int:
+def _run(order: Order, outputs: Sequence[int], link: socket.socket, subject: str) -> int:
     program = Program(order, link)
     if program.is_called_off:
         _log(f"{subject}: called off before its start")
         return -signal.SIGTERM
-    pid = program.start(request.outputs)
+    pid = program.start(outputs)
     _log(f"{subject}: started as process {pid}")
     status = program.wait()
     _log(f"{subject}: ended with {f'exit status {status}' if status >= 0 else f'signal {-status}'}")

@@ -59,12 +59,12 @@ class Orders:
     def find(self, request: Request) -> Order:
         """Return the order for a request that is no check."""
         fields = request.fields
-        if request.kind == "script" and self._plugin == written.SCRIPT:
+        if request.event and self._plugin == written.SCRIPT:
             order = self._for_script(fields["command"], request.event)
             variables = request.event.variables(fields["node"], fields["tags"])
             if any("\0" in value for value in variables.values()):
                 raise Refusal("a variable of the event has a NUL character")
-            return order._replace(variables=variables)
+            return order._replace(stdin=request.stdin, variables=variables)
         if request.kind == "job" and self._plugin == written.RUNNER:
             return self._for_job(fields["command"], fields["job"], fields["values"])
         if request.kind == "file" and self._plugin in written.FILE_PLUGINS:
@@ -109,7 +109,7 @@ class Orders:
             else:
                 queues, concurrency = [["events", script if scripts.concurrency > 1 else ""]], 1
             label = f"{name_for_log(words, user)} for {event.kind}"
-            return Order(label, user, argv, scripts.timeout, queues, concurrency, event.input)
+            return Order(label, user, argv, scripts.timeout, queues, concurrency)
         raise self._lacks(f"no such handler for {event.kind}")
 
     def _scripts_for(

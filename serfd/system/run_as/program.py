@@ -15,7 +15,7 @@ from contextlib import suppress
 from math import inf
 from typing import NoReturn
 
-from serfd.system.run_as.descendants import adopt_orphans, groups_of_children
+from serfd.system.run_as.descendants import adopt_orphans, signal_children, signal_descendants
 from serfd.system.run_as.orders import Order
 from serfd.system.run_as.programs_in import PATH
 from serfd.system.run_as.refusal import Refusal
@@ -58,7 +58,7 @@ class Program:
         return bool(self._poll.poll(0))
 
     def start(self, outputs: Sequence[int]) -> int:
-        """Return the process id. Raises Refusal and OSError."""
+        """Return the process id, and close the `outputs`. Raises Refusal and OSError."""
         user = self._order.user
         groups = os.getgrouplist(user.pw_name, user.pw_gid)
         self._signals, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -73,7 +73,7 @@ class Program:
         self._pid = os.fork()
         if self._pid == 0:
             self._become_program([stdin, *outputs], groups, report)
-        for file in stdin, report, *outputs:
+        for file in {stdin, report, *outputs}:
             os.close(file)
         if why := os.read(errors, _READ_SIZE):  # otherwise, the group exists from now on
             os.waitpid(self._pid, 0)
@@ -138,7 +138,7 @@ class Program:
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if ended[0] == self._pid and self._status is None:
                     self._status = os.waitstatus_to_exitcode(ended[1])
-                    if self._status < 0:  # such as SIGPIPE, which the daemon can cause
+                    if self._status < 0:
                         self._terminate()
         except ChildProcessError:
             return False
@@ -197,16 +197,13 @@ class Program:
             self._signal = signal.SIGTERM
 
     def _send_signal(self) -> None:
-        """Signal the children's groups. As those end, the launcher adopts the next generation."""
-        if not self._signal:
-            return
-        groups = groups_of_children()
-        if self._signal == signal.SIGTERM:
-            groups -= self._terminated
-            self._terminated |= groups
-        for group in groups:
-            with suppress(ProcessLookupError):  # the child has just left it
-                os.killpg(group, self._signal)
+        """Send the signal that is due. What a script starts to tidy up is spared SIGTERM."""
+        if self._signal == signal.SIGKILL:
+            signal_descendants(signal.SIGKILL)
+        elif self._signal and not self._terminated:
+            self._terminated = signal_descendants(signal.SIGTERM)
+        elif self._signal:  # those that the launcher has adopted since
+            self._terminated |= signal_children(signal.SIGTERM, spared=self._terminated)
 
 
 def _environment(order: Order) -> Mapping[str, str]:

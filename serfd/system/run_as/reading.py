@@ -29,10 +29,17 @@ SIZE_MAX = 8 << 20
 TIME_MAX = 10.0
 """Seconds in which all of a request must have arrived."""
 MEMORY_MAX = 96 << 20
-"""Bytes of data that the launcher may have while it parses a request."""
+"""Bytes of data that the launcher may have while it parses a request and builds its event."""
 VARIABLES_MAX = 64 << 10
 """Bytes of the fields that become a script's variables."""
 
+# The most characters that gossip carries in one text. The launcher does not import the protocol.
+_MEMBER_NAME_MAX = 255
+_MEMBER_TAG_MAX = 512
+_INSTANCE_TEXT_MAX = 64 << 10
+
+_VALUE_MAX = 128 << 10
+"""Characters of a job's value. Linux passes no longer argument."""
 _PIPES = 2
 _FILES_MAX = 253
 """The most descriptors that Linux passes in one message."""
@@ -51,21 +58,10 @@ class Request(NamedTuple):
     table: str
     fields: Mapping[str, Any]
     """All fields, as `_FIELDS` lists them for this kind."""
-    outputs: Sequence[int]
-    """The pipes for the program's stdout and stderr."""
-
-    @property
-    def event(self) -> ScriptEvent:
-        """The event of a request for a script."""
-        fields = self.fields
-        return ScriptEvent(
-            kind=fields["event"],
-            name=fields["name"],
-            ltime=fields["ltime"],
-            payload=bytes.fromhex(fields["payload"]),
-            members=[escaping.member_line(MemberLine(*each)) for each in fields["members"]],
-            changes=[escaping.change_line(ChangeLine(*each)) for each in fields["changes"]],
-        )
+    event: ScriptEvent | None = None
+    """That of a request for a script, with its texts escaped."""
+    stdin: bytes = b""
+    """The event's input."""
 
 
 def receive_request(link: socket.socket) -> tuple[bytes, list[int]]:
@@ -85,19 +81,33 @@ def receive_request(link: socket.socket) -> tuple[bytes, list[int]]:
     return content, outputs
 
 
-def parsed_request(content: bytes, outputs: Sequence[int]) -> Request:
+def parsed_request(content: bytes) -> Request:
     """Raises Refusal."""
-    # In memory, nested lists take fifty times the size of their JSON.
+    # In memory, nested lists take fifty times the size of their JSON, and escaped texts twelve.
     soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
     limit = MEMORY_MAX if soft == resource.RLIM_INFINITY else min(soft, MEMORY_MAX)
+    too_large = Refusal(f"the request needs more than {MEMORY_MAX >> 20} MiB of memory")
     resource.setrlimit(resource.RLIMIT_DATA, (limit, hard))
     try:
-        fields = _parsed(content)
+        return _request(_parsed(content))
     except MemoryError:
-        raise Refusal(f"the request needs more than {MEMORY_MAX >> 20} MiB of memory") from None
+        raise too_large from None
     finally:
         resource.setrlimit(resource.RLIMIT_DATA, (soft, hard))
-    return Request(fields["kind"], fields["table"], fields, outputs)
+
+
+def _request(fields: Mapping[str, Any]) -> Request:
+    if fields["kind"] != "script":
+        return Request(fields["kind"], fields["table"], fields)
+    event = ScriptEvent(
+        kind=fields["event"],
+        name=fields["name"],
+        ltime=fields["ltime"],
+        payload=bytes.fromhex(fields["payload"]),
+        members=[escaping.member_line(MemberLine(*each)) for each in fields["members"]],
+        changes=[escaping.change_line(ChangeLine(*each)) for each in fields["changes"]],
+    )
+    return Request(fields["kind"], fields["table"], fields, event, event.input)
 
 
 def _receive_piece(link: socket.socket, size: int, deadline: float) -> tuple[bytes, list[int]]:
@@ -122,10 +132,7 @@ def _receive_piece(link: socket.socket, size: int, deadline: float) -> tuple[byt
 
 
 def _is_output_pipe(file: int) -> bool:
-    """A program's `>/dev/stdout` would open any other file anew, with the program's rights.
-
-    Some programs, such as editors, take commands from a stderr that they can read.
-    """
+    """The relay writes to it as root, whom a socket's peer or a file's driver may trust."""
     is_nameless = os.readlink(f"/proc/self/fd/{file}").startswith("pipe:[")
     is_pipe = is_nameless and stat.S_ISFIFO(os.fstat(file).st_mode)
     return is_pipe and fcntl.fcntl(file, fcntl.F_GETFL) & os.O_ACCMODE == os.O_WRONLY
@@ -195,8 +202,20 @@ def _is_hex(value: object) -> bool:
     return isinstance(value, str) and len(value) % 2 == 0 and not value.strip("0123456789abcdef")
 
 
-def _is_text_table(value: object) -> bool:
-    return isinstance(value, dict) and all(map(_is_text, (*value, *value.values())))
+def _is_text_table(value: object, is_text: _Test = _is_text) -> bool:
+    return isinstance(value, dict) and all(map(is_text, (*value, *value.values())))
+
+
+def _is_text_up_to(length: int) -> _Test:
+    return lambda value: _is_text(value) and len(value) <= length
+
+
+def _is_members_tags(value: object) -> bool:
+    return _is_text_table(value, _is_text_up_to(_MEMBER_TAG_MAX))
+
+
+def _is_values(value: object) -> bool:
+    return _is_text_table(value, _is_text_up_to(_VALUE_MAX))
 
 
 def _is_ip(value: object) -> bool:
@@ -234,10 +253,11 @@ def _is_row(*columns: _Test) -> _Test:
     return is_row
 
 
-_IS_MEMBER = _is_row(_is_text, _is_ip, _is_text_table)
+_IS_MEMBER = _is_row(_is_text_up_to(_MEMBER_NAME_MAX), _is_ip, _is_members_tags)
+_IS_INSTANCE_TEXT = _is_text_up_to(_INSTANCE_TEXT_MAX)
 _IS_CHANGE = _is_row(
-    _is_text, _is_text, _is_text, _is_host_and_port, _is_in(_HEALTHS), _is_in(_HEALTHS),
-    _is_number, _is_number, _is_list(_is_text),
+    _IS_INSTANCE_TEXT, _IS_INSTANCE_TEXT, _is_text_up_to(_MEMBER_NAME_MAX), _is_host_and_port,
+    _is_in(_HEALTHS), _is_in(_HEALTHS), _is_number, _is_number, _is_list(_IS_INSTANCE_TEXT),
 )  # fmt: skip
 _FIELDS: Mapping[str, Mapping[str, _Test]] = {
     "script": {
@@ -251,7 +271,7 @@ _FIELDS: Mapping[str, Mapping[str, _Test]] = {
         "node": _is_text,
         "tags": _is_text_table,
     },
-    "job": {"command": _is_hex, "job": _is_text, "values": _is_text_table},
+    "job": {"command": _is_hex, "job": _is_text, "values": _is_values},
     "file": {"command": _is_hex, "step": _is_in(FILE_STEPS)},
     "check": {"commands": _is_list(_is_hex)},
 }

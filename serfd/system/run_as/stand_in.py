@@ -66,8 +66,6 @@ def _send(link: socket.socket, request: bytes) -> None:
         except OSError:  # the reply is on its way
             pass
 
-    for number in _OUTPUTS:
-        os.fchmod(number, 0o666)  # or `echo >/dev/stderr` would fail for the other user
     pipes = b"".join(number.to_bytes(4, sys.byteorder) for number in _OUTPUTS)
     attached = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, pipes)]
     try:

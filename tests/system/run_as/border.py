@@ -95,7 +95,6 @@ class Border:
             link, theirs = socket.socketpair()
             reading, writing = os.pipe()
         link.settimeout(LIMIT)
-        os.fchmod(writing, 0o666)
         arguments = [DAEMON.pw_name, self.folder / "lock", self.etc]
         with theirs, (self.folder / "log").open("ab") as log:
             launcher = subprocess.Popen([*self.launcher, *arguments], stdin=theirs, stderr=log)

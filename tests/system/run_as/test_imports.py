@@ -24,7 +24,7 @@ ALWAYS = """
     system.run_as.paths system.run_as.program system.run_as.reading system.run_as.refusal
     system.run_as.requests system.run_as.root_config system.run_as.slots system.run_as.stand_in
     system.run_as.descendants system.run_as.escaping system.run_as.known_keys
-    system.run_as.programs_in
+    system.run_as.programs_in system.run_as.relay
     system.storage system.storage.other_writers
     system.subprocesses system.subprocesses.command system.subprocesses.proc_stat
     system.subprocesses.shebang

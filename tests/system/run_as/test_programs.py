@@ -1,8 +1,12 @@
 """Rules 8 and 9 of the border: the launcher's own limits, its signals and its log."""
 
+import fcntl
 import os
+import select
 import signal
 import socket
+import threading
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -17,6 +21,30 @@ pytestmark = pytest.mark.slow
 
 WITH_CHILD = "sleep 900 >/dev/null 2>&1 & echo $!; wait"
 QUERY = EVENT._replace(kind="query")
+
+
+@contextmanager
+def full():
+    """Yield the writing end of a pipe that has no room."""
+    reading, writing = os.pipe()
+    with open(reading), open(writing, "w"):
+        os.write(writing, bytes(fcntl.fcntl(writing, fcntl.F_GETPIPE_SZ)))
+        yield writing
+
+
+@contextmanager
+def locked():
+    """Yield the writing end of a pipe whose lock a `splice` holds. No signal ends a write to it."""
+    reading, writing = os.pipe()
+    silent, peer = socket.socketpair()
+    holder = threading.Thread(target=os.splice, args=(silent.fileno(), writing, 1))
+    with open(reading), open(writing, "w"), silent:
+        with peer:
+            holder.start()
+            waits_in = Path(f"/proc/self/task/{holder.native_id}/wchan")
+            until("the splice waits", lambda: "unix" in waits_in.read_text())
+            yield writing
+        holder.join()
 
 
 def test_the_launcher_and_the_daemon_agree_on_what_both_define():
@@ -56,12 +84,60 @@ def test_work_in_another_group_or_session_ends_with_the_script(border, wrapper, 
     assert not Path(f"/proc/{child}").exists()
 
 
-def test_a_script_that_dies_of_its_closed_output_takes_its_children_along(border):
-    run = border.start(border.script("sleep 20 & while echo $!; do :; done"))
-    child = run.line()
+def test_a_script_that_dies_of_a_signal_takes_its_children_along(border):
+    ended = border.ask(border.script("sleep 20 & echo $!; kill -PIPE $$"))
+    assert ended.status == -signal.SIGPIPE
+    assert not Path(f"/proc/{ended.stdout.strip()}").exists()
+
+
+def test_work_in_another_group_is_signalled_while_its_parent_still_runs(border):
+    line = "trap : TERM; setsid -w sh -c 'echo runs; exec sleep 20' & wait; wait $!; exit 3"
+    run = border.start(border.script(line))
+    run.line()
+    run.link.send(stand_in.TERMINATE)
+    assert run.end().status == 3
+
+
+def test_what_a_script_starts_to_tidy_up_gets_no_sigterm(border):
+    line = f"trap 'timeout 9 sleep 0.5; exit $?' TERM; {WITH_CHILD}"
+    run = border.start(border.script(line))
+    run.line()
+    run.link.send(stand_in.TERMINATE)
+    assert run.end().status == 0
+
+
+def test_a_script_does_not_notice_that_its_output_is_closed(border):
+    run = border.start(border.script("set -e; seq 100000; seq 100000 >&2"))
     run.output.close()
-    run.launcher.wait()
-    assert not Path(f"/proc/{child}").exists()
+    assert run.link.recv(100) == b"0\n"
+
+
+@pytest.mark.parametrize("stall", [locked, full])
+def test_a_stalled_output_holds_up_neither_the_timeout_nor_the_next_run(border, stall):
+    request = border.job(["sh", "-c", "echo runs; exec sleep 900"], more='timeout = "1s"')
+    with stall() as pipe:
+        run = border.start(request, files=[pipe, pipe])
+        until("the job has ended", lambda: "ended with signal 15" in border.log())
+        assert border.ask(request) == (-signal.SIGTERM, "", "runs\n")
+        assert select.select([run.link], [], [], 0)[0] == []  # the status follows the output
+    assert run.end().status == -signal.SIGTERM
+
+
+def test_each_stream_is_complete_before_the_status_although_a_daemon_keeps_it_open(border):
+    hold = border.write("hold", "")
+    daemon = f"while [ -e {hold} ]; do sleep 0.05; done; echo late; seq 100000 && touch {hold}.over"
+    request = border.script(f"({daemon}) & seq 5000; echo error >/dev/stderr")
+    stdout, stderr = os.pipe(), os.pipe()
+    run = border.start(request, files=[stdout[1], stderr[1]])
+    with open(stdout[0], "rb", 0) as printed, open(stderr[0], "rb", 0) as errors:
+        for _, lent in stdout, stderr:
+            os.close(lent)
+        assert run.end().status == 0
+        assert printed.read(1 << 16).split() == [b"%d" % number for number in range(1, 5001)]
+        assert errors.read(100) == b"error\n"
+        hold.unlink()
+        assert printed.read(5) == b"late\n"
+    until("the daemon has outlived its reader", Path(f"{hold}.over").exists)
 
 
 def test_an_urgent_byte_does_not_block_the_launcher(border):
@@ -88,7 +164,7 @@ def test_the_launcher_takes_no_file_from_the_link_while_the_program_runs(border)
 
 
 def test_a_program_that_cannot_start_is_refused_without_a_write_to_the_daemons_pipe(border):
-    request = border.job(["true", "{a}"], more='arguments.a = "x+"', a="x" * 200_000)
+    request = border.job(["true", "{a}{a}"], more='arguments.a = "x+"', a="x" * 100_000)
     assert "Argument list too long" in border.refusal(request)
 
 

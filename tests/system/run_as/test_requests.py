@@ -4,9 +4,13 @@ import json
 import os
 import socket
 import time
+from urllib.parse import unquote
 
 import pytest
 
+from serfd.protocol.gossip.member_table import META_SIZE_MAX
+from serfd.protocol.wire.excerpts import DEFINITIONS_MAX
+from serfd.protocol.wire.swim_messages import NAME_SIZE_MAX
 from serfd.system.handlers.script_event import ChangeLine, MemberLine, ScriptEvent
 from serfd.system.run_as import reading, requests
 from tests.system.run_as.border import DAEMON, EVENT, OTHER, acting_as, changed, for_script
@@ -121,6 +125,32 @@ def test_a_request_is_parsed_within_a_limit_on_memory_and_only_where_run_as_is_u
     assert "MiB of memory" in border.refusal(nested)
 
 
+def test_names_and_tags_may_be_as_long_as_gossip_carries_them(border):
+    def events(more):
+        name, tag, text = (
+            "x" * (size + more) for size in (NAME_SIZE_MAX, META_SIZE_MAX, DEFINITIONS_MAX)
+        )
+        yield JOIN._replace(members=[MemberLine(name, "10.0.0.2", {})])
+        yield JOIN._replace(members=[MemberLine("a", "10.0.0.2", {"role": tag})])
+        yield UPDATE._replace(changes=[CHANGE._replace(id=text, tags=[text])])
+
+    for longest, too_long in zip(events(0), events(1), strict=True):
+        assert border.output(border.script("wc -l", longest)) == "1\n"
+        assert "is invalid" in border.refusal(border.script("wc -l", too_long))
+
+
+def test_the_input_is_built_within_the_limit_on_memory(border):
+    # With one wide character, Python takes four bytes for each character of a text.
+    wide = CHANGE._replace(tags=["\N{ROCKET}" + "x" * 65_000])
+    request = border.script("true", UPDATE._replace(changes=[wide] * 125))
+    assert "MiB of memory" in border.refusal(request)
+
+
+def test_a_value_that_no_argument_can_hold_is_refused_before_its_path_is_checked(border):
+    request = border.job(["true", "/srv/{a}"], more='arguments.a = "x+"', a="x" * 140_000)
+    assert "values is invalid" in border.refusal(request)
+
+
 def test_the_variables_have_a_limit(border):
     request = changed(border.script("true"), tags={"a": "x" * reading.VARIABLES_MAX})
     assert "variables have more than" in border.refusal(request)
@@ -182,7 +212,7 @@ def test_a_script_gets_the_variables_of_cron_and_serf_and_no_others(border, monk
 
 
 def test_a_program_has_only_its_three_streams_and_its_own_groups(border):
-    request = border.script("id -G; ls /proc/$$/fd; grep Sig[IB] /proc/$$/status", user="bin")
+    request = border.script("id -G; ls /proc/$$/fd; exec grep Sig[IB] /proc/$$/status", user="bin")
     groups, *rest = border.output(request).split("\n", 1)
     assert groups.split() == [str(gid) for gid in os.getgrouplist("bin", OTHER.pw_gid)]
     files, masks = rest[0].split()[:3], rest[0].split()[3:]
@@ -221,11 +251,13 @@ def test_a_members_line_cannot_be_forged(border):
         'while read -r line; do echo "$line" | cut -f2; done',
         """tr '\\t' '\\037' | awk -F '\\037' '{print $2}'""",
         "awk '{print $2}'",
+        "while read -r line; do echo $line | awk '{print $2}'; done",
+        'while read -r line; do set $line; echo "$2"; done',
         'cd /; while read -r line; do set -- $line; echo "$2"; done',
     ],
 )
 def test_no_name_or_role_passes_for_an_address(border, reader):
-    names = "", "a b", "a\x1fb", "a\\", "a\\tb", "a\u2028b", "*"
+    names = "", "a b", "a\x1fb", "a\\", "a\\tb", "a\u2028b", "*", "-n", "--", "+f"
     members = [MemberLine(name, "10.0.0.2", {"role": "web\\"}) for name in names]
     output = border.output(border.script(reader, JOIN._replace(members=members)))
     assert output == "10.0.0.2\n" * len(names)
@@ -234,6 +266,13 @@ def test_no_name_or_role_passes_for_an_address(border, reader):
 def test_ordinary_names_and_tags_stay_as_they_are(border):
     event = JOIN._replace(members=[MemberLine("köln-1.a_b:2", "10.0.0.2", {"a": 'b, "c" 5%'})])
     assert border.output(border.script("cat", event)) == event.input.decode()
+
+
+def test_the_escaping_can_be_undone(border):
+    texts = "a b", "a%20b", "%2520", "% 1", "%5c\\", "-a-"
+    members = [MemberLine(text, "10.0.0.2", {"role": text}) for text in texts]
+    lines = border.output(border.script("cut -f1,3", JOIN._replace(members=members)))
+    assert list(map(unquote, lines.splitlines())) == [f"{text}\t{text}" for text in texts]
 
 
 def test_an_odd_instance_neither_forges_an_address_nor_blocks_the_others(border):
