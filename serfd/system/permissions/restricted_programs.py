@@ -52,7 +52,8 @@ _FILE_READERS = ("ls", "du", "find", "stat", "test", "[", "[[", "cat", "head", "
 _ADVICE_ON_FILES = {
     r"(/var)?/tmp(/.*)?": (
         "sees serfd's own /tmp and /var/tmp: "
-        f"for the host's, {_add('PrivateTmp=no', 'ReadWritePaths=/tmp /var/tmp')}"
+        f"for the host's, {_add('PrivateTmp=no', 'ReadWritePaths=/tmp /var/tmp')}, "
+        "after which no command with run_as may rely on a file there"
     ),
     r"/dev(/(sd|vd|xvd|nvme|mmcblk|md|dm-|disk|mapper).*)?": (
         f"sees no disks in /dev: write `lsblk` instead, or {_add('PrivateDevices=no')}"
