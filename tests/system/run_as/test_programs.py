@@ -5,7 +5,8 @@ import os
 import select
 import signal
 import socket
-import threading
+import subprocess
+import sys
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -37,14 +38,13 @@ def locked():
     """Yield the writing end of a pipe whose lock a `splice` holds. No signal ends a write to it."""
     reading, writing = os.pipe()
     silent, peer = socket.socketpair()
-    holder = threading.Thread(target=os.splice, args=(silent.fileno(), writing, 1))
-    with open(reading), open(writing, "w"), silent:
-        with peer:
-            holder.start()
-            waits_in = Path(f"/proc/self/task/{holder.native_id}/wchan")
-            until("the splice waits", lambda: "unix" in waits_in.read_text())
-            yield writing
-        holder.join()
+    # Not in a thread: `acting_as` interrupts all threads, and the lock would be free for a moment.
+    argv = [sys.executable, "-I", "-S", "-c", "import os; os.splice(0, 1, 1)"]
+    holder = subprocess.Popen(argv, stdin=silent, stdout=writing)
+    with open(reading), open(writing, "w"), silent, holder, peer:
+        waits_in = Path(f"/proc/{holder.pid}/wchan")
+        until("the splice waits", lambda: "unix" in waits_in.read_text())
+        yield writing
 
 
 def test_the_launcher_and_the_daemon_agree_on_what_both_define():
