@@ -8,7 +8,7 @@ import _socket as socket
 import os
 import signal
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from serfd.base.errors import ConfigError
 from serfd.base.text import cut, escape_line
@@ -54,10 +54,10 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
             subject += f" {order.label} as {order.user.pw_name}"
             paths.check_installation()  # last, since the steps before may import more
             queues = [[*config, request.table, *queue] for queue in order.queues]
-            with slot(lock_file, queues, order.concurrency):
+            with ExitStack() as after_slot, slot(lock_file, queues, order.concurrency):
                 relay = Relay(outputs)
+                after_slot.callback(_outwait, relay)
                 reply = str(_run(order, relay.outputs, link, subject))
-            relay.flush()  # only now, since the daemon's user can make it wait
     except (ConfigError, OSError) as error:
         _log(f"{subject}: refused: {error}")
         reply = f"{REFUSED} {escape_line(str(error))}"
@@ -77,6 +77,12 @@ def _run(order: Order, outputs: Sequence[int], link: socket.socket, subject: str
     status = program.wait()
     _log(f"{subject}: ended with {f'exit status {status}' if status >= 0 else f'signal {-status}'}")
     return status
+
+
+def _outwait(relay: Relay) -> None:
+    """The daemon's user can hold the relay up, which then still counts as one of the launchers."""
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    relay.flush()
 
 
 def _log(line: str) -> None:

@@ -101,7 +101,7 @@ class Paths:
                 texts.append(os.fsdecode(line))
         for path in _named_paths(texts):
             if os.path.normpath(path) not in generated:
-                self._check_not_daemons(path, may_be_sticky=True)
+                self._check_not_daemons(path)
 
     def check_folder(self, path: str, user: pwd.struct_passwd) -> None:
         """Check a directory whose files are a user's programs."""
@@ -145,18 +145,15 @@ class Paths:
             if why:
                 raise Refusal(why)
 
-    def _check_not_daemons(self, path: str, *, may_be_sticky: bool = False) -> None:
-        """Refuse a path that the daemon's user could fill or redirect.
-
-        With `may_be_sticky`, it may end in a directory like /dev/shm, as for `df` or `find`.
-        """
+    def _check_not_daemons(self, path: str) -> None:
+        """Refuse a path that the daemon's user could fill or redirect."""
         with suppress(OSError, ValueError):  # such as a network's disk that is closed to root
             steps = _walk(path)
             for (step, status), following in zip(steps, [*steps[1:], None], strict=True):
                 # /dev/stdout leads to /proc, and is not the program's here.
                 if status is None or step.startswith("/proc/"):
                     return
-                is_safe = following.status is not None if following else may_be_sticky
+                is_safe = following is not None and following.status is not None
                 self._check_step(step, status, may_be_sticky=is_safe or step in _CLOSED_TO_DAEMON)
 
     def _check_step(self, step: str, status: os.stat_result, *, may_be_sticky: bool) -> None:

@@ -58,7 +58,7 @@ class Program:
         return bool(self._poll.poll(0))
 
     def start(self, outputs: Sequence[int]) -> int:
-        """Return the process id, and close the `outputs`. Raises Refusal and OSError."""
+        """Return the process id. Raises Refusal and OSError."""
         user = self._order.user
         groups = os.getgrouplist(user.pw_name, user.pw_gid)
         self._signals, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -73,7 +73,7 @@ class Program:
         self._pid = os.fork()
         if self._pid == 0:
             self._become_program([stdin, *outputs], groups, report)
-        for file in {stdin, report, *outputs}:
+        for file in stdin, report:
             os.close(file)
         if why := os.read(errors, _READ_SIZE):  # otherwise, the group exists from now on
             os.waitpid(self._pid, 0)

@@ -24,7 +24,7 @@ class Relay:
         inodes = [os.fstat(pipe).st_ino for pipe in lent]
         own = {inode: os.pipe() for inode in set(inodes)}
         self.outputs = [own[inode][1] for inode in inodes]
-        """For the program's stdout and stderr. The caller closes them."""
+        """For the program's stdout and stderr."""
         for output in self.outputs:
             os.fchmod(output, 0o666)  # or `echo >/dev/stderr` would fail for other users than root
         routes = {own[inode][0]: pipe for inode, pipe in zip(inodes, lent, strict=True)}
@@ -36,6 +36,8 @@ class Relay:
 
     def flush(self) -> None:
         """Wait until all that has been printed so far is passed on, or its reader has gone."""
+        for output in set(self.outputs):  # or the relay would take the launcher for a daemon
+            os.close(output)
         self._control.shutdown(socket.SHUT_WR)
         self._control.recv(1)
 

@@ -268,11 +268,11 @@ def test_a_sticky_directory_is_the_daemons_unless_its_unit_closes_it(border):
     assert "can write to" in border.refusal(border.script(f"cat {file.parent}/later"))
 
 
-def test_a_command_may_name_a_sticky_directory_itself(border):
-    sessions = border.write("sessions/new", "").parent
-    sessions.chmod(0o1733)
-    line = f"df -h /dev/shm >/dev/null; find {sessions} {sessions}/ -mmin +24 -delete"
-    assert border.output(border.script(line)) == ""
+@pytest.mark.parametrize("line", ["run-parts {}", "sh {}/*.sh", 'sh "{}/$SERF_USER_EVENT"'])
+def test_a_command_may_not_name_a_sticky_directory_either(border, line):
+    sticky = border.write("sticky/roots", "").parent
+    sticky.chmod(0o1777)
+    assert "can write to" in border.refusal(border.script(line.format(sticky)))
 
 
 def test_a_value_leads_to_no_file_of_the_daemons(border):

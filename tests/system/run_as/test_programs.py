@@ -15,7 +15,7 @@ import pytest
 from serfd.base.denials import RUN_AS_REFUSAL
 from serfd.system.run_as import program, stand_in
 from serfd.system.subprocesses.process import KILL_AFTER
-from tests.end_to_end.processes import until
+from tests.end_to_end.processes import LIMIT, until
 from tests.system.run_as.border import DAEMON, EVENT, acting_as, changed, for_script, until_gone
 
 pytestmark = pytest.mark.slow
@@ -34,9 +34,9 @@ def full():
 
 
 @contextmanager
-def locked():
+def locked(pipe=None):
     """Yield the writing end of a pipe whose lock a `splice` holds. No signal ends a write to it."""
-    reading, writing = os.pipe()
+    reading, writing = pipe or os.pipe()
     silent, peer = socket.socketpair()
     # Not in a thread: `acting_as` interrupts all threads, and the lock would be free for a moment.
     argv = [sys.executable, "-I", "-S", "-c", "import os; os.splice(0, 1, 1)"]
@@ -213,6 +213,30 @@ def test_a_run_that_is_called_off_at_once_does_not_start(border):
     os.close(pipe)
     assert run.end() == (-signal.SIGTERM, "", "")
     assert "started" not in border.log()
+
+
+def test_a_run_that_is_called_off_leaves_no_process_but_its_launcher_on_a_locked_pipe(border):
+    request = border.script("id")
+    run, unused = border.connect()
+    os.close(unused)
+    pipe = os.pipe()
+    lent = os.open(f"/proc/self/fd/{pipe[1]}", os.O_WRONLY)  # so that the launcher's is the last
+    with locked(pipe):
+        message = len(request).to_bytes(4) + request + stand_in.TERMINATE
+        socket.send_fds(run.link, [message], [lent, lent])
+        os.close(lent)
+        waits_in = Path(f"/proc/{run.launcher.pid}/wchan")
+        until("the launcher closes the pipe", lambda: "pipe" in waits_in.read_text())
+    assert run.end().status == -signal.SIGTERM
+
+
+def test_sigterm_ends_a_launcher_that_only_waits_for_its_reader(border):
+    with full() as pipe:
+        run = border.start(border.script("echo done"), files=[pipe, pipe])
+        waits_in = Path(f"/proc/{run.launcher.pid}/wchan")
+        until("it waits", lambda: "ended with" in border.log() and "unix" in waits_in.read_text())
+        run.launcher.terminate()
+        assert run.launcher.wait(LIMIT) == -signal.SIGTERM
 
 
 def test_a_job_has_one_run_at_a_time(border):
