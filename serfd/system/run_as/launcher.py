@@ -81,8 +81,9 @@ def _run(order: Order, outputs: Sequence[int], link: socket.socket, subject: str
 
 def _outwait(relay: Relay) -> None:
     """The daemon's user can hold the relay up, which then still counts as one of the launchers."""
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    relay.flush()
+    with suppress(KeyboardInterrupt):  # after SIGTERM, the status is still worth sending
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        relay.flush()
 
 
 def _log(line: str) -> None:

@@ -15,7 +15,7 @@ import pytest
 from serfd.base.denials import RUN_AS_REFUSAL
 from serfd.system.run_as import program, stand_in
 from serfd.system.subprocesses.process import KILL_AFTER
-from tests.end_to_end.processes import LIMIT, until
+from tests.end_to_end.processes import until
 from tests.system.run_as.border import DAEMON, EVENT, acting_as, changed, for_script, until_gone
 
 pytestmark = pytest.mark.slow
@@ -236,7 +236,7 @@ def test_sigterm_ends_a_launcher_that_only_waits_for_its_reader(border):
         waits_in = Path(f"/proc/{run.launcher.pid}/wchan")
         until("it waits", lambda: "ended with" in border.log() and "unix" in waits_in.read_text())
         run.launcher.terminate()
-        assert run.launcher.wait(LIMIT) == -signal.SIGTERM
+        assert run.end().status == 0
 
 
 def test_a_job_has_one_run_at_a_time(border):
