@@ -17,6 +17,7 @@ from serfd.system.run_as.orders import Order, Orders
 from serfd.system.run_as.paths import Paths
 from serfd.system.run_as.program import Program
 from serfd.system.run_as.reading import parsed_request, receive_request
+from serfd.system.run_as.refusal import Refusal
 from serfd.system.run_as.relay import Relay
 from serfd.system.run_as.root_config import read_config, require_run_as
 from serfd.system.run_as.slots import slot
@@ -36,6 +37,7 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
     os.chdir("/")
     os.umask(0o022)
     subject = "a request"
+    is_check = False
     try:
         user = daemon_user(daemon, link)
         content, outputs = receive_request(link)
@@ -45,7 +47,8 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
         request = parsed_request(content)
         subject = f"[plugins.{cut(request.table)}]"
         orders = Orders(top, request.table, user, paths)
-        if request.kind == "check":
+        is_check = request.kind == "check"
+        if is_check:
             orders.check(request.fields["commands"])
             paths.check_installation()
             reply = "0"
@@ -60,7 +63,10 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
                 reply = str(_run(order, relay.outputs, link, subject))
     except (ConfigError, OSError) as error:
         _log(f"{subject}: refused: {error}")
-        reply = f"{REFUSED} {escape_line(str(error))}"
+        why = str(error)
+        if is_check and isinstance(error, Refusal) and error.named_path:
+            why = f"a command names {error.named_path}, but {why}"
+        reply = f"{REFUSED} {escape_line(why)}"
     with suppress(OSError):  # the stand-in has gone
         link.sendall(f"{reply}\n".encode())
     # An unread socket in the connection could make `close` linger, but not the process's exit.

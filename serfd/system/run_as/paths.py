@@ -100,8 +100,13 @@ class Paths:
             if line.startswith(b"#!"):
                 texts.append(os.fsdecode(line))
         for path in _named_paths(texts):
-            if os.path.normpath(path) not in generated:
+            if os.path.normpath(path) in generated:
+                continue
+            try:
                 self._check_not_daemons(path)
+            except Refusal as refusal:
+                refusal.named_path = path
+                raise
 
     def check_folder(self, path: str, user: pwd.struct_passwd) -> None:
         """Check a directory whose files are a user's programs."""

@@ -6,6 +6,9 @@ from serfd.base.errors import ConfigError
 class Refusal(ConfigError):
     """The launcher logs the message, so it has no value, payload or command line."""
 
+    named_path = ""
+    """The path in a command that is at fault. Only the reply to a check has it."""
+
 
 def check_protection(*, has_key: bool, verifies_incoming: bool) -> None:
     """Raise Refusal if strangers could send the events that start another user's programs."""

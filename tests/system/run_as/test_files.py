@@ -93,6 +93,15 @@ def test_a_check_notices_a_command_that_only_the_daemon_has(border):
     )
 
 
+def test_a_check_names_the_path_at_fault_and_the_log_does_not(border):
+    line = f"date >>{border.state}/dates"
+    border.script(line)
+    table = {"plugin": "script", "run_as": "root", "handlers": [line]}
+    why = border.refusal(requests.for_check(Table({"plugins": {"a": table}}), "a"))
+    assert f"{border.state}/dates" in why
+    assert "dates" not in border.log()
+
+
 def test_a_table_or_a_job_with_an_unknown_key_runs_nothing(border):
     assert "unknown key 'enabled'" in border.refusal(border.script("id", more="enabled = false"))
     assert "unknown key 'timout'" in border.refusal(border.job(["id"], more='timout = "1s"'))
