@@ -9,6 +9,7 @@ import json
 import socket
 
 from msgspec.structs import replace
+from twisted.internet.defer import maybeDeferred
 from twisted.internet.protocol import Factory
 from twisted.protocols.wire import Echo
 
@@ -124,6 +125,7 @@ USES = {
         a.run(["cat"], stdin=bytes(1 << 20)).addCallback(lambda ran: len(ran.stdout)),
         refusal(a.run(["/missing"])),
     ),
+    "run_job": lambda a: refusal(maybeDeferred(a.run_job, "missing", {})),
     "sleep as_task": lambda a: a.as_task(asyncio.wait_for(a.sleep(0), 9)),
     "later": lambda a: heard(lambda note: a.later(0, note, 1)),
     "every": lambda a: heard(lambda note: a.every(0.01, note, 1)),

@@ -14,6 +14,7 @@ class Job(Subject):
     plugin, key, settings_type = "runner", "jobs", runner.Plugin.Settings
     values: ClassVar = {
         "command": FIXED, "unit": FIXED, "arguments": FIXED, "every": FIXED, "unsigned": FIXED,
+        "run_as": FIXED,
         "tags": [HEALTHY], "cron": ["* * * * *"], "timezone": ["Europe/Berlin"], "once": [True],
         "catch_up": ["0s", "30s"], "quorum": ["majority of 3"], "witnesses": [["n1"]],
         "alone_after": ["20s"], "at_once": [1, 2], "stop_on_failure": [True], "timeout": ["5s"],
