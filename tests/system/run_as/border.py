@@ -57,6 +57,7 @@ class Border:
         self.folder = folder
         self.launcher = launcher
         self._stack = stack
+        self._log = folder / "log"
         self.etc = folder / "etc"
         self.etc.mkdir(mode=0o755)
         self.state = folder / "state"
@@ -96,7 +97,7 @@ class Border:
             reading, writing = os.pipe()
         link.settimeout(LIMIT)
         arguments = [DAEMON.pw_name, self.folder / "lock", self.etc]
-        with theirs, (self.folder / "log").open("ab") as log:
+        with theirs, self._log.open("ab") as log:
             launcher = subprocess.Popen([*self.launcher, *arguments], stdin=theirs, stderr=log)
         self._stack.enter_context(launcher)
         self._stack.callback(launcher.kill)
@@ -123,10 +124,16 @@ class Border:
 
     def refusal(self, request, **how):
         """Return why the launcher refuses a request, for which it must start nothing."""
-        starts = self.log().count("started as")
+        # A log of its own, since another launcher may yet log the start of a program that runs.
+        shared, self._log = self._log, self.folder / "refusal.log"
         ended = self.ask(request, **how)
+        own, self._log = self._log, shared
+        lines = own.read_text()
+        own.unlink()
+        with shared.open("a") as log:
+            log.write(lines)
         assert (ended.status, ended.stdout) == (126, "")
-        assert self.log().count("started as") == starts
+        assert "started as" not in lines
         assert ended.why
         return ended.why
 

@@ -217,7 +217,9 @@ def test_a_program_has_only_its_three_streams_and_its_own_groups(border):
     assert groups.split() == [str(gid) for gid in os.getgrouplist("bin", OTHER.pw_gid)]
     files, masks = rest[0].split()[:3], rest[0].split()[3:]
     assert files == ["0", "1", "2"]
-    assert masks == ["SigBlk:", "0" * 16, "SigIgn:", "0" * 16]
+    # glibc keeps the signals 32 and 33 to itself, and its posix_spawn leaves them ignored.
+    assert masks[::2] == ["SigBlk:", "SigIgn:"]
+    assert [int(mask, 16) & ~(0b11 << 31) for mask in masks[1::2]] == [0, 0]
 
 
 def test_a_job_reads_nothing_and_gets_only_values_that_its_patterns_allow(border):

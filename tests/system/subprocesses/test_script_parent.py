@@ -97,6 +97,7 @@ class RememberedPidFiles(PidFiles):
     """Has the last programs in memory, as a daemon does."""
 
     def __init__(self):
+        super().__init__()
         self.programs = {}
 
     def note_written(self, file, program):
