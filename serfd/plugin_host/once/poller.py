@@ -6,7 +6,6 @@ If each member asked all the others at once, every event would cost at least 9,9
 A member that lacks the plugin gets one question, however many items the poll has.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -16,14 +15,13 @@ from twisted.internet.defer import Deferred
 from serfd.agent import asking
 from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer, Topic
-from serfd.base.bounded import BoundedMap
 from serfd.events import MemberEvent, UserEvent
 from serfd.plugin_host.once.change_history import Item, digest_of, user_item
+from serfd.plugin_host.once.far_events import FarEvents
 from serfd.plugin_host.once.ledger import PAUSE, Ledger, Poll
 from serfd.plugin_host.once.member_view import MemberView
 from serfd.plugin_host.once.messages import GOES_LAST, ITEMS_MAX, OnceAnswer, OnceQuestion, Purpose
 from serfd.plugin_host.once.peers import Lack
-from serfd.protocol.serf.recent_ring import RING_SIZE
 from serfd.system.waiters import gathered
 
 WAVE_MAX = 64
@@ -49,26 +47,15 @@ class Poller:
     _topic: Topic[OnceQuestion, OnceAnswer]
     _ledger: Ledger
     _view: MemberView
+    _far_events: FarEvents
     _is_stopping: Callable[[], bool]
 
     def __post_init__(self) -> None:
         self._now: Callable[[], float] = self._agent.reactor.seconds
-        self.from_state_exchange: deque[UserEvent] = deque(maxlen=RING_SIZE)
-        """The events that have not come by gossip, and so may be from across a partition."""
-        self._from_failed: BoundedMap[bytes, None] = BoundedMap(RING_SIZE)
-        """The digests of the user events that a failed member has gossiped, here or elsewhere."""
         self._out_of_reach: set[str] = set()
         """The failed members that have been silent since the `_covered` events came."""
         self._covered: set[UserEvent] = set()
         """The user events that were waiting when the failed members were last asked anew."""
-
-    def record_from_failed(self, digest: bytes) -> None:
-        """Note a user event that a member has gossiped while it was listed as failed."""
-        self._from_failed[digest] = None
-
-    def is_from_failed(self, digest: bytes) -> bool:
-        """Return whether an item is among the latest that a failed member has gossiped."""
-        return digest in self._from_failed
 
     def has_run_across_partition(self, event: object, *, before: float) -> bool:
         """Return whether the end of a partition has brought an event that was handled by a date.
@@ -78,7 +65,7 @@ class Poller:
         """
         if not isinstance(event, UserEvent) or self._ledger.handled_at(event) >= before:
             return False
-        return event in self.from_state_exchange or self.is_from_failed(digest_of(event))
+        return digest_of(event) in self._far_events
 
     async def ask_before_call(
         self, poll: Poll, event: MemberEvent | UserEvent, waiting: Callable[[], Iterable[object]]
@@ -90,8 +77,7 @@ class Poller:
         that were `waiting` by then, so that a burst is delayed only once.
         """
         living, spared = await self._ask_living(poll)
-        # The event may be from the other side if a state exchange or a failed member brought it.
-        is_foreign = event in self.from_state_exchange or self.is_from_failed(poll.items[0].digest)
+        is_foreign = poll.items[0].digest in self._far_events
         if is_foreign:  # one that lacked the plugin may have got it there
             await self._ask_until_decided(poll, spared)
         if is_foreign and poll.is_undecided:
@@ -250,7 +236,7 @@ class Poller:
                 return
             ledger.answered(poll, member, items, answer, now)
             if answer.is_from_failed:
-                self.record_from_failed(items[0].digest)
+                self._far_events.add_from_failed(items[0].digest)
 
     def _request(
         self, member: str, poll: Poll, items: Sequence[Item]

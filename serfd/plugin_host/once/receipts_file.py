@@ -20,6 +20,7 @@ from serfd.agent.agent import Agent
 from serfd.base.bounded import BoundedMap
 from serfd.events import MemberEventKind
 from serfd.plugin_host.once.change_history import Item, presence_subject
+from serfd.plugin_host.once.far_events import FarEvents
 from serfd.plugin_host.once.ledger import PAUSE, Ledger
 from serfd.plugin_host.once.messages import NO_CALL, NUMBER_MAX
 from serfd.protocol.serf.missing import MISSING_MAX
@@ -38,6 +39,7 @@ class StoredReceipt(Struct, frozen=True, gc=False):
     name: bytes | None  # the hash of its name, if a newer event of that name may supersede it
     call: Annotated[int, Meta(ge=0, le=NUMBER_MAX)] | None  # the number of the hook's call for it
     caller: bytes  # the name of the member that has made that call
+    is_far: bool = False  # whether the event may have come from across a partition
 
 
 class StoredAbsence(Struct, frozen=True):
@@ -66,9 +68,17 @@ class ReceiptsFile:
     without a snapshot that clock starts over at each restart. The rest is stored either way.
     """
 
-    def __init__(self, agent: Agent, plugin: str, state_dir: Path | None, ledger: Ledger) -> None:
+    def __init__(
+        self,
+        agent: Agent,
+        plugin: str,
+        state_dir: Path | None,
+        ledger: Ledger,
+        far_events: FarEvents,
+    ) -> None:
         """Give the ledger what an earlier daemon has stored."""
         self._ledger = ledger
+        self._far_events = far_events
         intake = agent.event_intake
         self._stores_receipts = intake.outlasts_restart
         path = None if state_dir is None else state_dir / FOLDER / f"{plugin}.json"
@@ -90,6 +100,11 @@ class ReceiptsFile:
             ledger.restore([report])
         # Drop receipts that are ahead of the Lamport clock. If it has gone back, as it does after a
         # leave, they could be mistaken for those of new events.
+        rows = [
+            row
+            for row in stored.receipts
+            if self._stores_receipts and row.ltime is not None and row.ltime < intake.next_ltime
+        ]
         ledger.restore(
             Item(
                 row.digest,  # the item's `subject`, which for a user event is its digest
@@ -99,9 +114,11 @@ class ReceiptsFile:
                 ltime=row.ltime,
                 name=row.name,
             )
-            for row in stored.receipts
-            if self._stores_receipts and row.ltime is not None and row.ltime < intake.next_ltime
+            for row in rows
         )
+        for row in rows:
+            if row.is_far:
+                far_events.add(row.digest)
 
     def save_soon(self) -> None:
         """Write the receipts within `PAUSE` seconds."""
@@ -145,7 +162,14 @@ class ReceiptsFile:
     def _stored(self) -> StoredReceipts:
         receipts = self._ledger.replacements.receipts() if self._stores_receipts else ()
         rows = [
-            StoredReceipt(receipt.digest, receipt.ltime, receipt.name, receipt.call, receipt.caller)
+            StoredReceipt(
+                receipt.digest,
+                receipt.ltime,
+                receipt.name,
+                receipt.call,
+                receipt.caller,
+                is_far=receipt.digest in self._far_events,
+            )
             for receipt in receipts
         ]
         absences = [

@@ -66,3 +66,24 @@ def test_an_event_stays_superseded_when_the_clocks_are_set_forward(site, offsets
     site.cluster.restart("n2")
     site.wait(30)
     assert site.calls == ["n1:v2"]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_earlier_calls_behind_a_partition_pass_no_failed_event(site, restarts):
+    cluster = site.cluster
+    site.broken = {"n1:job"}
+    with cluster.partition("n3"):
+        site.wait(40)
+        for number in range(3):  # so that their Lamport times are higher
+            cluster.simulation.user_event("n3", f"far{number}", b"far", coalesce=False)
+            site.wait(5)
+        site.wait(60)
+        site.send("job", "n1", "n2", name="job", wait=20)
+    site.wait(120)
+    if restarts:
+        cluster.stop("n1")
+        cluster.restart("n1")
+        site.wait(30)
+    cluster.restart("n2")
+    site.wait(60)
+    assert "n2:job" in site.calls
