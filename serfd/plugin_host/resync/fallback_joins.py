@@ -9,7 +9,9 @@ and keep n2 in its old pool. So a fallback has two calls:
 2. If that has succeeded, a join with the same state, for a hook that skips unchanged members.
 
 Step 2 also follows if step 1 ends in a `REFUSAL`, or every attempt at the real update has. Then no
-repeat can succeed, and only the join can make the member known to the plugin.
+repeat can succeed, and only the join can make the member known to the plugin. If n2 changes again
+before that join, the next real update starts from a state that the plugin has never taken. Its
+error says nothing, so the repeat from the older state decides.
 
 A pure class; all times are monotonic seconds.
 """
@@ -34,6 +36,8 @@ class FallbackJoins:
         due; None before that."""
         self._refused: set[str] = set()
         """Those of them whose real update and all its repeats have ended in a `REFUSAL`."""
+        self._unheld_before: set[str] = set()
+        """Those of them whose real update has started from a state that the plugin has refused."""
         self._repeats = FailedCalls()
         self.latest: MemberEvent | None = None
         """What `next_event` has returned last."""
@@ -43,9 +47,17 @@ class FallbackJoins:
 
     def owe(self, name: str, *, is_refused: bool) -> None:
         """Note that a real update of this member has failed."""
+        follows_refusal = name in self._refused and name not in self._unheld_before
         self.end(name)
         self._owed[name] = None
         if is_refused:
+            self._refused.add(name)
+        elif follows_refusal:
+            self._unheld_before.add(name)
+
+    def repeat_refused(self, name: str) -> None:
+        """Note that a made-up update of this member alone has ended in a `REFUSAL`."""
+        if name in self._unheld_before:
             self._refused.add(name)
 
     def may_succeed(self, names: Iterable[str]) -> None:
@@ -61,6 +73,7 @@ class FallbackJoins:
         """Note that the plugin has handled a join of this member, or that the member has gone."""
         self._owed.pop(name, None)
         self._refused.discard(name)
+        self._unheld_before.discard(name)
         self._repeats.end(name)
 
     def next_event(self, stuck: Mapping[Hashable, Member], now: float) -> MemberEvent | None:

@@ -132,6 +132,17 @@ def test_a_first_role_reaches_a_list_whose_updates_only_rename(cluster, own_proc
     assert not cluster.problems()
 
 
+def test_so_does_a_second_role_that_follows_before_the_fallback(cluster):
+    files = Database(STRICT_STYLES["renamed files"], cluster)
+    files.load()
+    cluster.simulation.update_tags("n1", {"role": "web"})
+    cluster.run(2)
+    cluster.simulation.update_tags("n1", {"role": "cache"})
+    cluster.run(120)
+    assert list(files.rows) == [("n1", "cache")]
+    assert not cluster.problems()
+
+
 def test_no_join_brings_news_in_an_outage_whose_first_error_looks_like_a_refusal(cluster):
     pools = Database(STYLES["remembered pools"], cluster)
     pools.load()
