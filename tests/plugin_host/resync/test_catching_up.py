@@ -231,3 +231,24 @@ def test_a_postponed_leave_at_an_old_address_comes_again(cluster, inventory):
     assert inventory.ends == [("leave", "n3")] * 2
     assert inventory.calls[-1] == ("join", "n3")
     assert failed_rows(cluster) == []
+
+
+def test_a_skip_holds_on_a_postponed_leave_at_an_old_address(cluster, inventory):
+    cluster.load(inventory.plugin())
+    cluster.stop("n1")
+    cluster.leave("n3")
+    cluster.restart("n3", new_address=True)
+    inventory.errors["leave"] = RetryLater(100)
+    cluster.restart("n1")
+    cluster.run(150)
+    session = session_on(cluster._hosts["n1"].daemon.agent)
+    rows = rpc_commands.deliveries(session, "hosts")["Deliveries"]
+    (row,) = (row for row in rows if row["state"] == "waiting")
+    cluster._wait.coroutine(
+        rpc_commands.change_delivery("skip", session, "hosts", row["id"], force=False, claimed="")
+    )
+    calls = list(inventory.ends)
+    cluster.run(300)
+    cluster.restart("n1")
+    cluster.run(300)
+    assert inventory.ends == calls
