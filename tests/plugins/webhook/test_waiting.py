@@ -338,3 +338,34 @@ def test_a_member_that_was_cut_off_between_two_attempts_posts_no_false_failures(
         cluster.run(20)
     accept_all(receiver)
     assert told(cluster, receiver, 180) == ["member-update n2"]
+
+
+RETRIED_TABLES = [{}, {"once": True}, {"once": True, "in_order": False}]
+
+
+@pytest.mark.parametrize("table", RETRIED_TABLES)
+@pytest.mark.parametrize("status", [404, 500])
+def test_event_retries_repeats_a_post_that_would_be_given_up(start, receiver, table, status):
+    cluster = start(3, ["user", "member-leave"], event_retries=10, **table)
+    refuse_all(receiver, status)
+    with cluster.errors_allowed():
+        send(cluster, "v1")
+        cluster.simulation.leave("n3")
+        cluster.run(100)
+        accept_all(receiver)
+        assert sorted(told(cluster, receiver, 120)) == ["member-leave n3", "v1"]
+    assert cluster.problems() == []
+
+
+@pytest.mark.parametrize("table", RETRIED_TABLES)
+@pytest.mark.parametrize("event", ["user", "member-leave"])
+def test_a_post_is_given_up_after_its_event_retries(start, receiver, table, event):
+    cluster = start(3, [event], event_retries=2, **table)
+    attempts = []
+    receiver.refuses, receiver.refusal = lambda post: not attempts.append(post["id"]), (404, {})
+    with cluster.errors_allowed():
+        send(cluster, "v1")
+        cluster.simulation.leave("n3")
+        cluster.run(120)
+    assert attempts == [attempts[0]] * 3
+    assert list(Operator(cluster, "webhook").states().values()) == ["failed"]
