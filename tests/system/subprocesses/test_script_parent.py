@@ -3,6 +3,7 @@
 import errno
 import marshal
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -217,6 +218,16 @@ def test_a_script_inherits_the_daemons_present_directory_and_umask(host, monkeyp
     finally:
         os.umask(usual)
     until("the first parent has ended", lambda: has_ended(first_parent))
+
+
+def test_a_script_inherits_the_daemons_present_resource_limits(host):
+    host.parent_pid()
+    usual = resource.getrlimit(resource.RLIMIT_CPU)
+    resource.setrlimit(resource.RLIMIT_CPU, (1_000_000, usual[1]))
+    try:
+        assert host.run("ulimit -t") == (0, "1000000\n")
+    finally:
+        resource.setrlimit(resource.RLIMIT_CPU, usual)
 
 
 def delete_working_directory(host):
