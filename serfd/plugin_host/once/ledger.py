@@ -258,13 +258,18 @@ class Ledger:
                     self.replacements.set_borrowed(item)
             elif self._was_never_away(item, alive_since) or self._was_there_before(item, joined_at):
                 item.call = NO_CALL
-            # If this node has the receipts of all the member's older events, that member only lags,
+            # If this node knows of calls for all the member's older events, that member only lags,
             # and is no reason to wait.
-            elif entry.is_busy or not all(digest in self._receipts for digest in entry.older):
+            elif entry.is_busy or not all(map(self._was_called, entry.older)):
                 # The member in a call, if one is known, will be the first to have a receipt.
                 self._first_to_ask[item.digest] = self._member_in_call or member
                 poll.wait_for(self._first_to_ask[item.digest])
                 poll.is_early = not entry.is_busy
+
+    def _was_called(self, digest: bytes) -> bool:
+        """Whether an event has had its call. A skip comes out of turn, so it does not count."""
+        receipts = self._receipts.get(digest)
+        return bool(receipts) and receipts[-1].call != SKIPPED
 
     def drop_old_joins(self, poll: Poll) -> None:
         """After all have answered, drop the joins that nobody has shown to be news."""

@@ -20,8 +20,10 @@ REPAIRED = 11015
 """Without `once`, several replays of a failed event wait, and the first of them succeeds."""
 QUEUED_TWICE = 11112
 """Without `once`, a stored event fails, and its replay then succeeds after an older one's."""
+SKIPPED_AROUND = 11069
+"""With `once`, an operator skips the first and the last event that wait at a lagging member."""
 FOUND = KILLED, JOINED, CANNOT_START, REPLAYED, RESTARTED_TWICE, REPAIRED, QUEUED_TWICE
-SEEDS = 1, 2, 3, 4, *FOUND
+SEEDS = 1, 2, 3, 4, *FOUND, SKIPPED_AROUND
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35) if seed != KILLED]
 

@@ -24,8 +24,7 @@ def overtaken_events(record):
     """No call begins while an older event is still to be called at a member that can run it.
 
     An event has no turn if it has reached that member after a newer one, as a coalescing event may,
-    or if a newer one has already passed it, as happens while the member is away. Nor has it one if
-    the caller was still coalescing it when the newer one came.
+    or if a newer one has already passed it, as happens while the member is away.
     """
     for life in record.lives:
         waits = record.waits(life)
@@ -33,13 +32,13 @@ def overtaken_events(record):
             asked_at = call.began - (0 if call.life is life else _poll_time(record, call))
             if not record.reaches(call, life.member) or not life.runs(asked_at, call.began):
                 continue
-            if _has_lost_its_turn(life, call.began, waits) or _may_lead_with(life, call, record):
+            if _has_lost_its_turn(life, call.began, waits):
                 continue
             for older in takewhile(lambda it, call=call: it.ltime < call.event.ltime, waits):
                 since, until = waits[older]
                 if not _share_a_member(record, older, call.event, call.sees):
                     continue
-                if older.coalesces and _waits_behind(call.life, older, call.event):
+                if _may_wait_behind(record, life, older, call):
                     continue
                 if since < asked_at and call.began < until and not _is_passed(record, older, call):
                     yield f"{call} overtakes {older}, which waits at {life}"
@@ -99,10 +98,6 @@ def _share_a_member(record, event, other, members):
     return any(all(record.chosen_during(one, member)[-1] for one in both) for member in members)
 
 
-def _waits_behind(life, event, other):
-    return [it for it in life.mailbox if it in (event, other)] == [other, event]
-
-
 def _poll_time(record, call):
     is_lossy = any(began <= call.began <= ended + POLL_TIME for began, ended in record.losses)
     return POLL_TIME if is_lossy else 0.1
@@ -115,7 +110,11 @@ def _is_passed(record, event, call):
 
 def _has_lost_its_turn(life, moment, waits):
     """A member gets its turn back when it has learned that the postponed event has ended."""
-    postponed = [it for it in life.calls if it.end is End.POSTPONED and it.began < moment]
+    failed_at = max(
+        (it.ended for it in life.calls if it.has_failed and it.ended < moment), default=0
+    )
+    calls = (it for it in life.calls if failed_at <= it.began < moment)
+    postponed = [it for it in calls if it.end is End.POSTPONED]
     head = [it for it in postponed if it.event is postponed[-1].event]
     if not head:
         return False
@@ -123,14 +122,24 @@ def _has_lost_its_turn(life, moment, waits):
     return head[0].began + HOLD_UP_MAX <= moment < max(head[-1].began + HOLD_UP_MAX, ended)
 
 
-def _may_lead_with(life, call, record):
-    """Whether an event that is not older than a call's may wait ahead of those on record."""
-    doubtful = (it for it in life.may_have_inherited() if it.ltime >= call.event.ltime)
-    return any(call.began < record.handled_at(it) for it in doubtful)
+def _may_wait_behind(record, life, older, call):
+    """Whether a stored event that is not older than a call's may wait ahead of `older`."""
+    lives = [it for it in record.lives if it.member == life.member]
+    queued_at = min(it.mailbox.get(older, inf) for it in lives)
+    return record.setup.durable and any(
+        event.ltime >= call.event.ltime
+        and call.began < record.handled_at(event)
+        and min(it.accepted.get(event, inf) for it in lives) <= queued_at
+        for event in life.may_have_inherited()
+    )
 
 
 def _can_follow(record, newer, replayed):
     """It cannot if an operator skips it, or if the whole past is replayed and no other has it."""
+    life = replayed.life
+    is_replay = replayed.event in life.accepted and replayed.event not in life.coalesced
+    if not (is_replay and life.had_before(replayed.event)):
+        return True  # no replay has brought it again
     if any(it.event is newer and it.life is replayed.life for it in record.skips):
         return False
     if record.setup.has_snapshots or record.setup.joining != "replay":
