@@ -43,7 +43,8 @@ def _may_be_owed(record, event, life, now):
     for call in _successes(record, life, event.name):
         is_newer = call.event.ltime > event.ltime and call.event.choice == event.choice
         replaces = (call.event is event or is_newer) and failed_at < call.ended < now - LAG
-        if replaces and _can_tell(record, call, life, now):
+        moments = call.ended + LAG, now  # what a member has learned outlasts the caller's restart
+        if replaces and any(_can_tell(record, call, life, at) for at in moments):
             return False
     return True
 

@@ -304,10 +304,16 @@ class Record:
         is_listed = any(listed is event for listed, _ in self.superseded)
         has_waited = event.choice != EVERYBODY and event.sent_at < life.began
         namesakes = [it for it in self.calls if it.event.name == event.name and it.has_worked]
-        if has_failed or is_listed:
+        since = [it for it in namesakes if it.event is not event and it.ended > event.sent_at]
+        newer = [it for it in since if it.event.ltime > event.ltime]
+        if has_failed:
             is_superseded = bool(namesakes)
+        elif is_listed:
+            is_superseded = bool(since)
         else:
-            is_superseded = has_waited and any(it.ended > event.sent_at for it in namesakes)
+            is_superseded = has_waited and any(
+                any(self.chosen_during(it.event, life.member)) for it in newer
+            )
         was_away = life.mailbox.get(event, inf) <= life.met_at + REPLAY_TIME
         later = (call for call in self.calls if call.event.ltime >= event.ltime)
         has_gone_on = any(it.event is not event and it.began > event.sent_at for it in later)

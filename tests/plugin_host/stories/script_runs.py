@@ -82,7 +82,9 @@ def needless_notes(fleet):
             run.ended < look.at - 1 for run in programs
         ):
             yield f"at {look.at:.2f}, {look.life} has a note although nothing runs"
-        failed = (run for run in programs if _has_failed(fleet, run) or _has_no_sequel(fleet, run))
+        failed = (
+            it for it in programs if _has_failed(fleet, it) or _has_no_sequel(fleet, it, look)
+        )
         if _tells_of_failure(look) and not any(failed):
             yield f"at {look.at:.2f}, {look.life} tells of a failure although there is none"
 
@@ -172,10 +174,16 @@ def _has_failed(fleet, run):
     return not run.has_worked or seconds >= fleet.setup.hook_timeout
 
 
-def _has_no_sequel(fleet, run):
+def _has_no_sequel(fleet, run, look):
     """Whether a member has lost its handlers during an event's first script, so the rest fails."""
     removals = (at for member, at in fleet.removals if member == run.life.member)
-    return run.script == SCRIPTS[0] and any(run.began <= at <= run.ended for at in removals)
+    is_cut_short = any(run.began <= at <= min(run.ended, look.at) for at in removals)
+    has_gone_on = any(
+        (it.event, it.life, it.script) == (run.event, run.life, SCRIPTS[1])
+        and run.ended <= it.began <= run.ended + LAG
+        for it in fleet.programs
+    )
+    return run.script == SCRIPTS[0] and is_cut_short and not has_gone_on
 
 
 def _must_be_remembered(fleet, run, look):
