@@ -38,6 +38,7 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
     os.umask(0o022)
     subject = "a request"
     is_check = False
+    relay = None
     try:
         user = daemon_user(daemon, link)
         content, outputs = receive_request(link)
@@ -59,8 +60,8 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
             queues = [[*config, request.table, *queue] for queue in order.queues]
             with ExitStack() as after_slot, slot(lock_file, queues, order.concurrency):
                 relay = Relay(outputs)
-                after_slot.callback(_outwait, relay)
-                reply = str(_run(order, relay.outputs, link, subject))
+                after_slot.callback(relay.flush)
+                reply = str(_run(order, relay, link, subject))
     except (ConfigError, OSError) as error:
         _log(f"{subject}: refused: {error}")
         why = str(error)
@@ -69,27 +70,22 @@ def main(daemon: str, lock_file: str, config: Sequence[str]) -> None:
         reply = f"{REFUSED} {escape_line(why)}"
     with suppress(OSError):  # the stand-in has gone
         link.sendall(f"{reply}\n".encode())
+    if relay is not None:
+        relay.wait()
     # An unread socket in the connection could make `close` linger, but not the process's exit.
     link.detach()
 
 
-def _run(order: Order, outputs: Sequence[int], link: socket.socket, subject: str) -> int:
+def _run(order: Order, relay: Relay, link: socket.socket, subject: str) -> int:
     program = Program(order, link)
     if program.is_called_off:
         _log(f"{subject}: called off before its start")
         return -signal.SIGTERM
-    pid = program.start(outputs)
+    pid = program.start(relay.outputs, on_sigterm=relay.stop_waiting)
     _log(f"{subject}: started as process {pid}")
     status = program.wait()
     _log(f"{subject}: ended with {f'exit status {status}' if status >= 0 else f'signal {-status}'}")
     return status
-
-
-def _outwait(relay: Relay) -> None:
-    """The daemon's user can hold the relay up, which then still counts as one of the launchers."""
-    with suppress(KeyboardInterrupt):  # after SIGTERM, the status is still worth sending
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
-        relay.flush()
 
 
 def _log(line: str) -> None:

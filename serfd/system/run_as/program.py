@@ -10,7 +10,7 @@ import os
 import select
 import signal
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 from typing import NoReturn
@@ -57,15 +57,18 @@ class Program:
         """Whether the stand-in has ended, or asked for the end, before the start."""
         return bool(self._poll.poll(0))
 
-    def start(self, outputs: Sequence[int]) -> int:
-        """Return the process id. Raises Refusal and OSError."""
+    def start(self, outputs: Sequence[int], *, on_sigterm: Callable[[], None]) -> int:
+        """Return the process id. Raises Refusal and OSError.
+
+        From now on, SIGTERM for the launcher ends only the program, and calls `on_sigterm`.
+        """
         user = self._order.user
         groups = os.getgrouplist(user.pw_name, user.pw_gid)
         self._signals, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._poll.register(self._signals, select.POLLIN)
         signal.set_wakeup_fd(wake)
-        for number in signal.SIGCHLD, signal.SIGTERM:
-            signal.signal(number, lambda *_: None)
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        signal.signal(signal.SIGTERM, lambda *_: on_sigterm())
         stdin = self._open_input()
         self._lifeline = os.pipe()
         errors, report = os.pipe()

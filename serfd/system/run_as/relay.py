@@ -2,17 +2,21 @@
 
 The daemon's user can close such a pipe, or hold its lock in the kernel, so that a write or the last
 `close` hangs in spite of SIGKILL. So the program gets pipes of its own, and only a separate process
-writes to the lent ones. The launcher keeps those open until it exits.
+writes to the lent ones. The launcher keeps those open, and outlives that process, so that the limit
+on launchers counts whatever the daemon's user holds up.
 """
 
 import _socket as socket
 import fcntl
 import os
 import select
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 
-_COPY_THEN_DISCARD = "exec 2>/dev/null; cat; exec cat >/dev/null"
+LINGER = 5.0
+"""Seconds after the program's end for which the output of what it has left behind is passed on.
+That may be the program's own last words, as with `exec > >(tee log)`."""
 
 
 class Relay:
@@ -41,6 +45,14 @@ class Relay:
         self._control.shutdown(socket.SHUT_WR)
         self._control.recv(1)
 
+    def wait(self) -> None:
+        """After `flush`, wait until the relay has ended."""
+        self._control.recv(1)
+
+    def stop_waiting(self) -> None:
+        """Let `flush` and `wait` return at once, even if they have begun. The relay goes on."""
+        self._control.shutdown(socket.SHUT_RD)
+
 
 def _start(routes: dict[int, int], control: int) -> None:
     """Run the relay in a grandchild, whose parent ends at once."""
@@ -66,21 +78,33 @@ def _close_all_but(kept: set[int]) -> None:
 
 
 def _relay(routes: dict[int, int], control: int) -> None:
-    """Copy from each source to its lent pipe, until the launcher flushes or dies."""
-    while routes and control not in _ready([control, *routes], timeout=None):
+    """Copy from each source to its lent pipe, until `LINGER` after the launcher flushes or dies."""
+    for lent in routes.values():
+        os.set_blocking(lent, True)  # or a full pipe would lose output
+    while routes and control not in _ready([control, *routes], seconds=None):
         _copy(routes)
     _copy(routes)
-    # A daemon that the program has left behind may print for months, and `cat` needs less memory.
-    for source, lent in routes.items():
-        if _ready([source], timeout=0).get(source) != select.POLLHUP:
-            streams = [(os.POSIX_SPAWN_DUP2, source, 0), (os.POSIX_SPAWN_DUP2, lent, 1)]
-            argv = ["sh", "-c", _COPY_THEN_DISCARD]
-            os.posix_spawn("/bin/sh", argv, {"PATH": os.defpath}, file_actions=streams)
+    with suppress(OSError):  # the launcher no longer waits
+        os.write(control, b".")
+    deadline = time.monotonic() + LINGER
+    while routes and (left := deadline - time.monotonic()) > 0:
+        _ready(list(routes), seconds=left)
+        _copy(routes)
+    _close_all_but({0, 1, 2, control, *routes})
+    for source in routes:
+        _discard(source)
+
+
+def _discard(source: int) -> None:
+    """Leave a pipe to `cat`, which needs less memory: a program's daemon may print for months."""
+    streams = [(os.POSIX_SPAWN_DUP2, source, 0)]
+    argv = ["sh", "-c", "exec cat >/dev/null 2>&1"]
+    os.posix_spawn("/bin/sh", argv, {"PATH": os.defpath}, file_actions=streams)
 
 
 def _copy(routes: dict[int, int]) -> None:
     """Pass on all that the sources hold now, and remove those that have ended."""
-    for source in _ready(list(routes), timeout=0):
+    for source in _ready(list(routes), seconds=0):
         unwritten = os.read(source, fcntl.fcntl(source, fcntl.F_GETPIPE_SZ))
         if not unwritten:
             del routes[source]
@@ -89,9 +113,9 @@ def _copy(routes: dict[int, int]) -> None:
                 unwritten = unwritten[os.write(routes[source], unwritten) :]
 
 
-def _ready(files: Sequence[int], *, timeout: int | None) -> dict[int, int]:
+def _ready(files: Sequence[int], *, seconds: float | None) -> dict[int, int]:
     """Return the events of each file that can be read."""
     poll = select.poll()
     for file in files:
         poll.register(file, select.POLLIN)
-    return dict(poll.poll(timeout))
+    return dict(poll.poll(None if seconds is None else 1000 * seconds))

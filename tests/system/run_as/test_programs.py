@@ -15,7 +15,7 @@ import pytest
 from serfd.base.denials import RUN_AS_REFUSAL
 from serfd.system.run_as import program, stand_in
 from serfd.system.subprocesses.process import KILL_AFTER
-from tests.end_to_end.processes import until
+from tests.end_to_end.processes import LIMIT, until
 from tests.system.run_as.border import DAEMON, EVENT, acting_as, changed, for_script, until_gone
 
 pytestmark = pytest.mark.slow
@@ -125,19 +125,49 @@ def test_a_stalled_output_holds_up_neither_the_timeout_nor_the_next_run(border, 
 
 def test_each_stream_is_complete_before_the_status_although_a_daemon_keeps_it_open(border):
     hold = border.write("hold", "")
-    daemon = f"while [ -e {hold} ]; do sleep 0.05; done; echo late; seq 100000 && touch {hold}.over"
+    late = "while kill -0 $$ 2>&-; do sleep 0.05; done; sleep 0.2; echo late"
+    daemon = f"{late}; while [ -e {hold} ]; do sleep 0.05; done; seq 100000 && touch {hold}.over"
     request = border.script(f"({daemon}) & seq 5000; echo error >/dev/stderr")
     stdout, stderr = os.pipe(), os.pipe()
     run = border.start(request, files=[stdout[1], stderr[1]])
     with open(stdout[0], "rb", 0) as printed, open(stderr[0], "rb", 0) as errors:
         for _, lent in stdout, stderr:
             os.close(lent)
-        assert run.end().status == 0
-        assert printed.read(1 << 16).split() == [b"%d" % number for number in range(1, 5001)]
+        assert run.link.recv(100) == b"0\n"
+        numbers = b"".join(b"%d\n" % number for number in range(1, 5001))
+        assert printed.read(len(numbers)) == numbers
         assert errors.read(100) == b"error\n"
-        hold.unlink()
         assert printed.read(5) == b"late\n"
-    until("the daemon has outlived its reader", Path(f"{hold}.over").exists)
+        run.launcher.wait(LIMIT)
+        for stream in printed, errors:  # no process of root's has them any more
+            assert select.select([stream], [], [], LIMIT)[0]
+            assert stream.read(1) == b""
+        hold.unlink()
+        until("the daemon has outlived the relay", Path(f"{hold}.over").exists)
+
+
+def test_a_reader_that_holds_up_a_daemons_output_keeps_its_launcher(border):
+    """Otherwise the limit on launchers would not count the process that waits for that reader."""
+    hold = border.write("hold", "")
+    with full() as pipe:
+        line = f"(while [ -e {hold} ]; do sleep 0.05; done; echo late) &"
+        run = border.start(border.script(line), files=[pipe, pipe])
+        assert run.link.recv(100) == b"0\n"
+        hold.unlink()
+        waits_in = Path(f"/proc/{run.launcher.pid}/wchan")
+        until("it waits", lambda: "unix" in waits_in.read_text())
+    assert run.launcher.wait(LIMIT) == 0
+
+
+def test_a_pipe_that_does_not_block_gets_all_output(border):
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    run = border.start(border.script("head -c 100000 /dev/zero"), files=[writing, writing])
+    os.close(writing)
+    with open(reading, "rb") as printed:
+        until("the script has ended", lambda: "ended with" in border.log())
+        assert len(printed.read()) == 100_000
+    assert run.end().status == 0
 
 
 def test_an_urgent_byte_does_not_block_the_launcher(border):
@@ -237,6 +267,15 @@ def test_sigterm_ends_a_launcher_that_only_waits_for_its_reader(border):
         until("it waits", lambda: "ended with" in border.log() and "unix" in waits_in.read_text())
         run.launcher.terminate()
         assert run.end().status == 0
+
+
+def test_sigterm_during_the_program_also_ends_the_wait_for_its_reader(border):
+    with full() as pipe:
+        line = f"echo runs; touch {border.folder}/runs; exec sleep 900"
+        run = border.start(border.script(line), files=[pipe, pipe])
+        until("it has printed", (border.folder / "runs").exists)
+        run.launcher.terminate()
+        assert run.end().status == -signal.SIGTERM
 
 
 def test_a_job_has_one_run_at_a_time(border):
