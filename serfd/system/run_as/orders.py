@@ -60,7 +60,7 @@ class Orders:
         """Return the order for a request that is no check."""
         fields = request.fields
         if request.event and self._plugin == written.SCRIPT:
-            order = self._for_script(fields["command"], request.event)
+            order = self._for_script(fields["command"], fields["filters"], request.event)
             variables = request.event.variables(fields["node"], fields["tags"])
             if any("\0" in value for value in variables.values()):
                 raise Refusal("a variable of the event has a NUL character")
@@ -96,7 +96,7 @@ class Orders:
             for step, line in file.commands.items():
                 self._for_file(digest(file.run_as, line), step)
 
-    def _for_script(self, wanted: str, event: ScriptEvent) -> Order:
+    def _for_script(self, wanted: str, filters: Sequence[str], event: ScriptEvent) -> Order:
         scripts = written.scripts_of(self._top, self._name)
         user = self._user(scripts.run_as)
         for script, words, argv in self._scripts_for(event, scripts, user):
@@ -105,7 +105,8 @@ class Orders:
             self._paths.check_command(words, user)
             # A script gets its events one after the other, and only queries side by side.
             if event.kind == "query":
-                queues, concurrency = _query_queues(scripts, script, event), scripts.concurrency
+                queues = _query_queues(scripts, script, filters, event)
+                concurrency = scripts.concurrency
             else:
                 queues, concurrency = [["events", script if scripts.concurrency > 1 else ""]], 1
             label = f"{name_for_log(words, user)} for {event.kind}"
@@ -208,12 +209,17 @@ def _names_in(folder: str) -> list[str]:
         return []
 
 
-def _query_queues(scripts: WrittenScripts, script: str, query: ScriptEvent) -> list[list[str]]:
-    """Return a queue for each handler that gives a query to a script, or that of its file."""
+def _query_queues(
+    scripts: WrittenScripts, script: str, filters: Sequence[str], query: ScriptEvent
+) -> list[list[str]]:
+    """Return the queues of the handlers that give a query to a script, or that of its file.
+
+    Of several, those with the request's `filters` count, so that no run takes another's slot.
+    """
     handlers = [each for each in scripts.handlers if each.script == script]
     numbers = [at for at, each in enumerate(handlers) if each.times(query.kind, query.name)]
-    numbers.sort(key=lambda at: handlers[at].times(query.kind, ""))  # those for all queries last
-    return [["queries", script, str(number)] for number in numbers or [0]]
+    named = [at for at in numbers if list(handlers[at].filters) == filters]
+    return [["queries", script, str(number)] for number in named or numbers or [0]]
 
 
 def _command_of(file: WrittenFile, step: str) -> list[str]:

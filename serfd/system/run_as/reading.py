@@ -262,6 +262,7 @@ _IS_CHANGE = _is_row(
 _FIELDS: Mapping[str, Mapping[str, _Test]] = {
     "script": {
         "command": _is_hex,
+        "filters": _is_list(_is_text),
         "event": _is_in(EVENTS),
         "name": _is_text,
         "ltime": _is_number,

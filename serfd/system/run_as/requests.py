@@ -23,13 +23,21 @@ def digest(user: str, command: str | Sequence[str]) -> str:
 
 
 def for_script(
-    table: str, user: str, script: str, event: ScriptEvent, *, node: str, tags: Mapping[str, str]
+    table: str,
+    user: str,
+    script: str,
+    event: ScriptEvent,
+    *,
+    filters: Sequence[str],
+    node: str,
+    tags: Mapping[str, str],
 ) -> bytes:
-    """Ask for a handler's command line, or for a file of `handlers_dir`."""
+    """Ask for the command line of the handler with these `filters`, or a file of `handlers_dir`."""
     return _encoded(
         "script",
         table=table,
         command=digest(user, script),
+        filters=list(filters),
         event=event.kind,
         name=event.name,
         ltime=event.ltime,

@@ -142,8 +142,8 @@ class Border:
         return log.read_text() if log.exists() else ""
 
 
-def for_script(line, event=EVENT, *, user="root", table="a", tags={}):  # noqa: B006
-    return requests.for_script(table, user, line, event, node="n1", tags=tags)
+def for_script(line, event=EVENT, *, user="root", table="a", tags={}, filters=()):  # noqa: B006
+    return requests.for_script(table, user, line, event, filters=filters, node="n1", tags=tags)
 
 
 def changed(request, **fields):

@@ -313,6 +313,23 @@ def test_a_query_gets_no_slot_of_another_handler_with_the_same_script(border):
     assert border.start(for_script(line, QUERY._replace(name="b"))).line() == "runs"
 
 
+def test_a_query_takes_the_slot_of_the_handler_that_it_names(border):
+    line = "echo runs; exec sleep 900"
+    border.configure(f"""
+        [plugins.a]
+        plugin = "script"
+        run_as = "root"
+        concurrency = 1
+        handlers = ["query:a={line}", "query={line}"]
+    """)
+    for_all = for_script(line, QUERY, filters=["query"])
+    first = border.start(for_all)
+    assert first.line() == "runs"
+    assert border.start(for_script(line, QUERY, filters=["query:a"])).line() == "runs"
+    first.link.close()
+    assert border.start(changed(for_all, name="b")).line() == "runs"
+
+
 # 9. The log.
 
 
