@@ -143,6 +143,8 @@ def _refuse_if_unknown(order: _Order, results: list[_Result], absences: list[str
     elif order.wanted != "all" and not any(result.done or result.refused for result in results):
         event = f"the failed event {shown(order.wanted)} for the plugin {shown(order.plugin)}"
         what = f"{event}; see serfctl deliveries -all"
+        if order.wanted.startswith("user"):
+            what += ". A filter leaves out the events that a newer one has replaced; give their ids"
     else:
         return
     nobody = "no member that has answered" if absences else "no member"

@@ -87,6 +87,12 @@ def test_a_filter_leaves_a_replaced_failure_alone_even_with_force(op):
     assert op.done == ["v2"] * 3 + ["v3"] * 3
 
 
+def test_a_filter_that_fits_only_replaced_failures_says_how_to_name_them(op):
+    op.send("v2", wait=3)
+    with pytest.raises(CommandError, match="has replaced; give their ids"):
+        order(op, "retry", force=True)
+
+
 def test_a_refusal_names_its_member(op):
     op.send("v2", wait=3)
     refused = order(op, "retry", op.rows()["v1"]["id"])["Refused"]
