@@ -43,6 +43,15 @@ def test_a_failure_is_a_warning_until_a_success(serf_cluster, handler, command, 
     assert causes_after(cluster, "true") == []
 
 
+def test_a_warning_does_not_give_the_last_reason_for_all_failures(serf_cluster, handler):
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers=[f"user={handler}"])
+    (cause,) = causes_after(cluster, "exit 2", "exit 2")
+    assert "different" not in cause
+    (cause,) = causes_after(cluster, "exit 3")
+    assert f"for different reasons, the last being: script '{handler}': exit status 3" in cause
+
+
 def test_a_silent_failure_neither_counts_nor_ends_the_warning(serf_cluster, handler):
     cluster = serf_cluster(1)
     cluster.load("script", handlers=[f"user={handler}"])
