@@ -56,7 +56,7 @@ def test_an_error_names_the_command_which_then_mends_it(one: Machine) -> None:
     assert "`serfctl permissions`" in one.fails("serfctl run it")
 
     assert "systemctl restart serfd" in one.run("serfctl permissions -install")
-    assert one.run("serfctl permissions -install") == "Nothing had to be changed.\n"
+    assert one.run("serfctl permissions -install").startswith("Nothing had to be changed.\n")
     one.run("systemctl restart serfd")
     one.until("systemctl is-active reader")
     one.run(f"grep -w one '{folder}/hosts'; serfctl run it")

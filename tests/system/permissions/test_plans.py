@@ -350,7 +350,7 @@ def test_with_that_polkit_a_strict_installation_fails_until_the_operator_has_see
     pkla.parent.mkdir(parents=True)
     pkla.write_text(f"[serfd]\nIdentity=unix-user:{USER.pw_name}\n")
     report = installed(site.plan(BALANCER), site.machine, is_strict=True)
-    assert report.endswith("Nothing had to be changed.\n")
+    assert "Nothing had to be changed.\nIf a directory has been created since" in report
 
 
 def test_a_command_with_run_as_needs_nothing_and_one_without_is_pointed_to_it(site):
