@@ -6,7 +6,7 @@ lazy from collections.abc import Mapping
 lazy from typing import Any
 
 from serfd.client import commands
-from serfd.ctl.invocation import render
+from serfd.client.errors import parsed
 from serfd.ctl.output import member_name
 lazy from serfd.client.connection import Connection
 
@@ -28,7 +28,7 @@ def members_with_dead(
     listed = request.read(reply)
     if "Remembered" in reply:  # the reply to the whole list has only their names
         reply = client.answer(commands.members(status="failed"))
-    return listed + render(lambda: _unlisted(reply, listed, with_reaped=with_reaped))
+    return listed + parsed(lambda: _unlisted(reply, listed, with_reaped=with_reaped))
 
 
 def _unlisted(

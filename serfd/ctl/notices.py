@@ -16,6 +16,7 @@ lazy from typing import Any
 
 from serfd.base.address import is_port, split_address
 from serfd.base.text import nearest, some_names
+from serfd.ctl.dead_hosts import members_with_dead
 from serfd.ctl.output import address_text, member_name
 lazy from serfd.client.connection import Connection
 lazy from serfd.config.options import Parsed
@@ -84,13 +85,13 @@ def fruitless_join(client: Connection, addresses: Sequence[str]) -> str:
 
 def unknown_member(client: Connection, name: str) -> str:
     """Say so if no member has this name."""
-    members = _members(client)
+    members = _known_members(client)
     return "" if name in members else _no_such("member", name, members)
 
 
 def absent_member(client: Connection, names: Iterable[str]) -> str:
     """Name the first of these members that is unknown or not alive."""
-    members = _members(client)
+    members = _known_members(client)
     for name in names:
         if name not in members:
             return _no_such("member", name, members)
@@ -102,7 +103,7 @@ def absent_member(client: Connection, names: Iterable[str]) -> str:
 def not_failed(client: Connection, given: Parsed) -> str:
     """Before `force-leave`, say so if it is given an address, or a member that has not failed."""
     (name,) = given.arguments
-    members = _members(client)
+    members = _known_members(client)
     if name not in members:
         there = [
             known for known in members if f"{address_text(members[known])}:".startswith(f"{name}:")
@@ -178,6 +179,11 @@ def unloaded_plugins(client: Connection, running: Iterable[Mapping[str, Any]]) -
 
 def _members(client: Connection) -> dict[str, dict[str, Any]]:
     return {member_name(member): member for member in client.members()}
+
+
+def _known_members(client: Connection) -> dict[str, dict[str, Any]]:
+    """Return `_members`, and the dead hosts that a restart or a reap has taken off that list."""
+    return {member_name(member): member for member in members_with_dead(client, with_reaped=True)}
 
 
 def _own_name(client: Connection) -> str:

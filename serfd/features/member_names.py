@@ -4,7 +4,8 @@ from collections.abc import Iterable
 
 from serfd.base.errors import CommandError
 from serfd.base.text import nearest
-from serfd.events import Member, Status
+from serfd.events import Status
+lazy from serfd.agent.agent import Agent
 
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
@@ -13,8 +14,10 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
     return f"; did you mean {near!r}?" if near else ""
 
 
-def check_alive(name: str, member: Member | None, suggestions: Iterable[str]) -> None:
-    """Raise CommandError unless `member`, which was looked up by `name`, exists and is alive."""
+def check_alive(agent: "Agent", name: str, suggestions: Iterable[str]) -> None:
+    """Raise CommandError unless the member with this name exists and is alive."""
+    missing = (member for member in agent.outages.missing_members() if member.name == name)
+    member = agent.member(name) or next(missing, None)  # a restart or a reap takes it off the list
     if member is None:
         raise CommandError(f"there is no member {name!r}{did_you_mean(name, suggestions)}")
     if member.status is not Status.ALIVE:

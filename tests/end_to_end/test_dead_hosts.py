@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from serfd.ctl import invocation
 from serfd.ctl import main as ctl
 from tests.end_to_end.processes import LOCAL, agents, all_see, until
 from tests.end_to_end.stored_ages import age_the_missing
@@ -57,6 +58,10 @@ def test_a_dead_host_stays_in_sight_until_it_is_removed(agents, tmp_path, capsys
             assert not any(map(shows, lists))
             assert shows("members -status=failed")
     assert shows("status")
+    with monkeypatch.context() as patch:  # only a person gets notices
+        patch.setattr(invocation, "wants_notices", lambda _: True)
+        for command in "query -timeout=50ms -node=dead load", "maint -enable -node=dead":
+            assert "dead is not alive: its status is failed" in serfctl(command)[2]
     code, out, _ = serfctl("status -all")
     assert (code, 'set reconnect_timeout = "24h"' in out) == (1, True)
     code, out, err = serfctl("inventory -list")

@@ -384,7 +384,7 @@ class Resources:
 
     async def _find(self, name: str, to: str) -> ResourceReport:
         """Return what the member `to` reports about the resource that the operator has named."""
-        check_alive(to, self._agent.member(to), self._living())
+        check_alive(self._agent, to, self._living())
         found = Survey.of({to: await self._topic.ask(to, ReportsQuestion(), insist=True)})
         if found.silent:
             raise CommandError(f"{to} does not answer over UDP: run serfctl doctor")

@@ -50,7 +50,7 @@ async def _give(
     order: MaintenanceOrder,
     progress: ShowProgress | None,
 ) -> DrainState:
-    check_alive(member, agent.member(member), (known.name for known in agent.members()))
+    check_alive(agent, member, (known.name for known in agent.members()))
     reply = await orders.topic.ask(member, OrderRequest(), insist=True)
     if reply is NoAnswer.SILENT:
         raise CommandError(f"{member} does not answer, and nothing has changed: run serfctl doctor")
