@@ -268,7 +268,7 @@ class Ledger:
 
     def _was_called(self, digest: bytes) -> bool:
         """Whether an event has had its call. A skip comes out of turn, so it does not count."""
-        receipts = self._receipts.get(digest)
+        receipts = self._receipts.get(digest, [])
         return bool(receipts) and receipts[-1].call != SKIPPED
 
     def drop_old_joins(self, poll: Poll) -> None:
