@@ -115,6 +115,16 @@ def test_a_change_that_is_given_up_is_one_warning_until_a_success_replaces_it(
     assert cluster.problems() == []
 
 
+@pytest.mark.parametrize("once", [False, True])
+def test_the_warning_about_a_refused_page_outlasts_the_return_of_its_member(cluster, url, once):
+    cluster.load("webhook", url=url, events=["member-failed"], once=once)
+    cluster.fail("n2")
+    cluster.run(10)
+    cluster.restart("n2")
+    cluster.run(10)
+    assert [problem.subject for problem in cluster.problems()] == ["webhook member-failed"]
+
+
 def test_a_retry_that_waits_for_the_receiver_is_one_warning_with_the_new_error(
     cluster, receiver, url
 ):
