@@ -33,6 +33,8 @@ class Ending(NamedTuple):
     attempts: int = 0
     """Those that have failed."""
     is_lost: bool = False
+    may_repeat: bool = False
+    """Whether the host's `event_retries` applies."""
 
     def for_row(self) -> WorkEnding:
         """Return it as the ending of the work for a row."""
@@ -42,7 +44,7 @@ class Ending(NamedTuple):
             return Finished(state, self.detail, by)
         # An alert that is not lost is repeated, so nobody need act.
         report = WorkError(self.attempts, self.detail, self.detail, is_silent=not self.is_lost)
-        return WorkFailed(report, is_lost=self.is_lost)
+        return WorkFailed(report, may_repeat=self.may_repeat, is_lost=self.is_lost)
 
 
 POSTED = Ending("handled")

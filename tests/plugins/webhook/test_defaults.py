@@ -138,6 +138,7 @@ def test_an_event_that_is_over_a_day_old_is_listed_instead_of_posted(load, recei
     assert posted(cluster, receiver, 70) == []
     rows = Operator(cluster, "webhook").rows()
     assert (rows["v1"]["state"], "over a day" in rows["v2"]["error"]) == ("failed", True)
+    assert cluster.log.count("Giving up user event") == 2
 
 
 def test_a_waiting_event_can_be_skipped(load, receiver):

@@ -95,7 +95,12 @@ def test_a_post_that_is_given_up_is_one_warning(cluster, receiver, url, table, s
     cluster.user_event("deploy", b"v1")
     cluster.run(90)
     [problem] = cluster.problems()
-    assert (problem.subject, f"status {status}" in problem.cause) == ("webhook user:deploy", True)
+    assert problem.subject == "webhook user:deploy"
+    assert (
+        f"old: http://{receiver.address} did not accept the post (status {status}" in problem.cause
+    )
+    assert "; check " in problem.cause
+    assert "Traceback" not in cluster.log
     cluster.reload(**table)
     assert cluster.problems() == [problem]
 
@@ -123,6 +128,18 @@ def test_the_warning_about_a_refused_page_outlasts_the_return_of_its_member(clus
     cluster.restart("n2")
     cluster.run(10)
     assert [problem.subject for problem in cluster.problems()] == ["webhook member-failed"]
+
+
+@pytest.mark.parametrize("table", [{}, {"once": True}, {"once": True, "in_order": False}])
+def test_an_operators_retry_has_a_new_id(cluster, receiver, url, table):
+    cluster.load("webhook", url=url, events=["user:deploy"], **table)
+    cluster.user_event("deploy", b"v1")
+    cluster.run(10)
+    receiver.answer = (200, {})
+    Operator(cluster, "webhook").retry("v1")
+    cluster.run(10)
+    refused, accepted = receiver.posts()
+    assert refused["id"] != accepted["id"]
 
 
 def test_a_retry_that_waits_for_the_receiver_is_one_warning_with_the_new_error(

@@ -56,7 +56,7 @@ def test_each_member_retries_under_an_id_of_its_own(cluster, receiver, table, ow
     send(cluster, "v1")
     cluster.run(30)
     assert list(Counter(post["id"] for post in receiver.posts()).values()) == [2, 2, 2]
-    assert "did not accept user event 'deploy': " in cluster.log
+    assert "Giving up user event 'deploy', " in cluster.log
     assert "SECRET" not in cluster.log
 
 
