@@ -16,6 +16,7 @@ lazy from serfd.config.outside_reading import read_value
 
 _VERIFIES = "encrypt_verify_incoming"
 _HANDLERS = "event_handlers"
+_CREDENTIALS = "/run/credentials/"
 
 
 def read_config(places: Sequence[str], paths: Paths) -> Table:
@@ -27,7 +28,7 @@ def read_config(places: Sequence[str], paths: Paths) -> Table:
         paths.roots_own(place)
     sources = []
     verifies: object = True
-    for file, table in files.unfetched(places, stand_in=paths.roots_own):
+    for file, table in files.unfetched(places, stand_in=partial(_roots_file, paths)):
         sources.append((file, table))
         verifies = table.get(_VERIFIES, verifies)
         for origin in OUTSIDE_TABLES:
@@ -58,6 +59,19 @@ def _has_run_as(table: object) -> bool:
     return isinstance(table, dict) and ("run_as" in table or any(map(_has_run_as, table.values())))
 
 
+def _roots_file(paths: Paths, path: str) -> str:
+    """Return `paths.roots_own`, with other advice for a credential, whose owner systemd chooses."""
+    try:
+        return paths.roots_own(path)
+    except Refusal:
+        if not os.path.realpath(path).startswith(_CREDENTIALS):
+            raise
+        raise Refusal(
+            f"{path} is a credential that systemd does not keep as root's; write its settings in "
+            "a file of root's, and use [from_file] only for secrets that run_as does not need"
+        ) from None
+
+
 def _unfetched(names: Any, file: str, origin: str, paths: Paths, place: str = "") -> Any:
     """Return a file's table [from_env] or [from_file], with an `Unfetched` for each name."""
     if isinstance(names, dict):
@@ -83,6 +97,6 @@ def _content(path: str, paths: Paths, place: str) -> OutsideText:
     if not os.path.lexists(path):  # its name may be a secret that has landed in the wrong table
         raise Refusal(f"{place}: the file named there does not exist")
     try:
-        return OutsideText(read_value(paths.roots_own(path)))
+        return OutsideText(read_value(_roots_file(paths, path)))
     except (OSError, ValueError) as error:
         raise Refusal(f"{place}: cannot use {path}: {why_unreadable(error)}") from None

@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import struct
+import subprocess
 import sys
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from plugins.runner.jobs import Job
 from serfd.plugin_host.loading.options import PluginOptions
 from serfd.system.handlers.table import Table
 from serfd.system.run_as import known_keys, requests
+from tests.programs import require, unavailable
 from tests.system.run_as.border import DAEMON, EVENT, KEY, OTHER, acting_as, for_script
 
 pytestmark = pytest.mark.slow
@@ -145,6 +147,46 @@ def test_a_value_from_a_file_counts_only_if_that_is_roots(border):
     assert border.output(for_script("id -un")) == "root\n"
     give(handler)
     assert f"{handler} belongs to the user daemon" in border.refusal(for_script("id -un"))
+
+
+def with_credential(border, text, *, owner):
+    """Give each launcher a /run with a credential, sealed as systemd does; return its path."""
+    unshare = [require("unshare"), "--mount"]
+    if subprocess.run([*unshare, "true"], check=False).returncode:
+        unavailable("not allowed to create a mount namespace")
+    folder = "/run/credentials/serfd.service"
+    original = border.write("original", text)
+    steps = f"""
+        mount -t tmpfs -o mode=755 none /run; mkdir -p {folder}
+        mount -t ramfs -o mode=500 none {folder}; install -m 400 {original} {folder}/more.toml
+        chown -R {owner} {folder}; mount -o remount,ro,bind {folder}; INVOCATION_ID=1 exec "$@"
+    """
+    border.launcher = [*unshare, "sh", "-ec", steps, "sh", *border.launcher]
+    return f"{folder}/more.toml"
+
+
+def test_a_credential_of_the_daemons_is_refused_with_advice_that_can_be_followed(border):
+    request = border.script("echo runs")
+    link = border.etc / "more.toml"
+    link.symlink_to(with_credential(border, "", owner=DAEMON.pw_name))
+    why = border.refusal(request)
+    assert why.startswith(f"{link} is a credential")
+    assert "[from_file]" in why
+
+
+def test_a_credential_of_roots_is_accepted(border):
+    request = border.script("echo runs")
+    (border.etc / "more.toml").symlink_to(with_credential(border, "", owner="root"))
+    assert border.output(request) == "runs\n"
+
+
+def test_a_credential_of_the_daemons_may_have_the_key_but_no_setting_of_the_table(border):
+    path = with_credential(border, "1m", owner=DAEMON.pw_name)
+    border.write("etc/serfd.toml", f'from_file.encrypt_key = "{path}"')
+    request = border.script("echo runs")
+    assert border.output(request) == "runs\n"
+    border.write("etc/times.toml", f'from_file.plugins.a.timeout = "{path}"')
+    assert border.refusal(request).startswith(f"{path} is a credential")
 
 
 def test_serfs_handlers_from_a_file_add_to_the_others(border):
