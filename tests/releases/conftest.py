@@ -4,7 +4,7 @@ import pytest
 
 HERE = Path(__file__).parent
 SAMPLES = {number: f"0.{number}.0" for number in range(1, 15)}
-SAMPLES |= {15: "0.16.0", 16: "0.17.0", 17: "0.18.0"}
+SAMPLES |= {15: "0.16.0", 16: "0.17.0", 17: "0.18.0", 18: "0.19.0"}
 """For each format of the stored files, the release whose files stand for it.
 
 Format 17 is what 0.18.0 stores, as it was released: commit bf739884."""
