@@ -13,9 +13,11 @@ EARLIER_CALL = pytest.param(6233, marks=pytest.mark.slow)
 """A job waits for its member, and a healed partition brings one that has run before it was sent."""
 POSTPONED_ONCE = pytest.param(6275, marks=pytest.mark.slow)
 """A member postpones an event and then fails at it, so its later events keep their turn."""
+LISTED = pytest.param(12122, marks=pytest.mark.slow)
+"""An event's only chosen member lists it as replaced, and leaves later."""
 
 
-@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, CHAIN, EARLIER_CALL, POSTPONED_ONCE])
+@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, CHAIN, EARLIER_CALL, POSTPONED_ONCE, LISTED])
 def test_the_invariants_hold(seed):
     story = ChosenOrderStory(seed)
     assert story.play() == [], story.diary

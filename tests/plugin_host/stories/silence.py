@@ -78,6 +78,8 @@ def silent_stops(record):
             continue
         if any(it.is_killed or it.ended == inf for it in holders):
             continue
+        if any(record.superseded.get((event, it.member), inf) < it.stopping_at for it in holders):
+            continue  # a holder has rightly listed it as replaced, so the stop has not lost it
         warnings = "events are dropped", "not run: this member has left"
         warned = [at for at, text in record.warnings if any(it in text for it in warnings)]
         if not any(it.stopping_at <= at <= it.ended for it in holders for at in warned):
