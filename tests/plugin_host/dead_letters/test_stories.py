@@ -22,8 +22,10 @@ QUEUED_TWICE = 11112
 """Without `once`, a stored event fails, and its replay then succeeds after an older one's."""
 SKIPPED_AROUND = 11069
 """With `once`, an operator skips the first and the last event that wait at a lagging member."""
+LAGGING = 12007
+"""With `once`, a member is stuck at a failing job while the others handle a newer deploy."""
 FOUND = KILLED, JOINED, CANNOT_START, REPLAYED, RESTARTED_TWICE, REPAIRED, QUEUED_TWICE
-SEEDS = 1, 2, 3, 4, *FOUND, SKIPPED_AROUND
+SEEDS = 1, 2, 3, 4, *FOUND, SKIPPED_AROUND, LAGGING
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35) if seed != KILLED]
 
