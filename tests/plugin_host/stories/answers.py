@@ -32,12 +32,12 @@ def false_successes(record):
 
 
 def false_failures(record):
-    """A failure is reported only if a call has failed, or a newer event may have ruled it out."""
+    """A failure is reported only if a call has failed, or the event will never get one."""
     for wait in record.waits_of_clients:
         has_failed = any(call.has_failed for call in wait.event.calls)
         is_replaced = any(event.may_replace(wait.event) for event in record.events)
         has_cause = has_failed or is_replaced or _is_superseded(record, wait)
-        if wait.result == "failed" and not has_cause:
+        if wait.result == "failed" and not has_cause and not _is_missed(record, wait):
             yield f"{wait.event} has failed without a cause"
 
 
@@ -74,6 +74,19 @@ def _owes(record, life, wait):
     has_taken = life.accepted.get(event, inf) < wait.began
     is_calm = not _was_disturbed(record, wait.began, wait.ended)
     return is_in_reach and is_calm and (is_chosen or has_taken)
+
+
+def _is_missed(record, wait):
+    """Whether a member has restarted without a snapshot, and has listed the event without a call.
+
+    It cannot tell whether its last daemon has handled the event.
+    """
+    if record.setup.has_snapshots:
+        return False
+    restarts = (it for it in record.lives if wait.event.sent_at < it.began <= wait.ended)
+    members = {life.member for life in restarts} & wait.failed_on
+    has_had_it = any(wait.event in it.mailbox for it in record.lives if it.member in members)
+    return bool(members) and members == wait.failed_on and not has_had_it
 
 
 def _is_superseded(record, wait):

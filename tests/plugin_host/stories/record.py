@@ -225,6 +225,7 @@ class Wait:
     """Whether it is a `serfctl outcome`, for an event that was sent earlier."""
     ended: float = inf
     result: str = ""
+    failed_on: frozenset[str] = frozenset()
 
 
 class Record:

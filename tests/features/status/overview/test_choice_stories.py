@@ -13,9 +13,11 @@ UNKNOWN_TAGS = pytest.param(2080, marks=pytest.mark.slow)
 """The sender has restarted, and knows only the name of a chosen member that has just left."""
 SUPERSEDED = pytest.param(350014, marks=pytest.mark.slow)
 """With `once`, the only chosen member restarts while a newer event for everybody succeeds."""
+MISSED = pytest.param(12298, marks=pytest.mark.slow)
+"""A chosen member restarts without a snapshot, and a healed partition then brings the event."""
 
 
-@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, UNKNOWN_TAGS, SUPERSEDED])
+@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, UNKNOWN_TAGS, SUPERSEDED, MISSED])
 def test_the_invariants_hold(seed):
     story = ChosenWaitStory(seed)
     assert story.play() == [], story.diary
