@@ -90,9 +90,7 @@ def common_mistakes_get_their_remedy(machine: Machine) -> None:
     machine.until(f"journalctl -u serfd | grep '{in_home}.*home directory that serfd cannot enter'")
     assert "/root is closed to the user serfd" in machine.run("serfctl permissions")
     assert relative in machine.log()
-    machine.until(
-        "serfctl event write && serfctl deliveries | grep 'needed_permissions.*Read-only'"
-    )
+    machine.until("serfctl event write && serfctl deliveries | grep 'set run_as.*Read-only'")
 
     machine.run("chmod 600 /etc/serfd/more.toml")
     machine.fails("systemctl reload serfd")
