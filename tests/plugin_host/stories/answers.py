@@ -77,14 +77,14 @@ def _owes(record, life, wait):
 
 
 def _is_missed(record, wait):
-    """Whether a member has restarted without a snapshot, and has listed the event without a call.
+    """Whether all that report a failure have restarted without a snapshot, and never had the event.
 
-    It cannot tell whether its last daemon has handled the event.
+    They cannot tell whether their last daemon has handled it, so they make no call.
     """
     if record.setup.has_snapshots:
         return False
-    restarts = (it for it in record.lives if wait.event.sent_at < it.began <= wait.ended)
-    members = {life.member for life in restarts} & wait.failed_on
+    starts = (it for it in record.lives if wait.event.sent_at < it.began <= wait.ended)
+    members = {life.member for life in starts if life.earlier is not None} & wait.failed_on
     has_had_it = any(wait.event in it.mailbox for it in record.lives if it.member in members)
     return bool(members) and members == wait.failed_on and not has_had_it
 

@@ -78,7 +78,8 @@ def silent_stops(record):
             continue
         if any(it.is_killed or it.ended == inf for it in holders):
             continue
-        if any(record.superseded.get((event, it.member), inf) < it.stopping_at for it in holders):
+        listings = ((it, record.superseded.get((event, it.member), inf)) for it in holders)
+        if any(life.began <= at < life.stopping_at for life, at in listings):
             continue  # a holder has rightly listed it as replaced, so the stop has not lost it
         warnings = "events are dropped", "not run: this member has left"
         warned = [at for at, text in record.warnings if any(it in text for it in warnings)]
