@@ -36,6 +36,7 @@ sed -i 's/^__version__ = .*/__version__ = "999.0"/' serfd/__init__.py
 CLEAN = """
 systemctl kill --signal=KILL serf || true  # it would leave the cluster, which takes seconds
 systemctl stop serfd serf
+systemctl stop haproxy || true  # it may have port 80, and not all tests need it installed
 systemctl stop polkit  # only now: it cannot start while its stop is queued, and serfd may need it
 systemctl reset-failed
 rm -rf /var/lib/serfd
