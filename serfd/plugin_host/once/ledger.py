@@ -20,6 +20,7 @@ from msgspec import Struct, structs
 from serfd.agent.outages.rules import MEETING_TIME
 from serfd.base.bounded import BoundedMap
 from serfd.events import NOTICES, Member, MemberEvent, MemberEventKind, UserEvent
+from serfd.plugin_host.delivery.row import PastEvent
 from serfd.plugin_host.once import turns
 from serfd.plugin_host.once.change_history import ChangeHistory, Item, digest_of, user_item
 from serfd.plugin_host.once.messages import (
@@ -308,7 +309,17 @@ class Ledger:
     def handled_at(self, event: object) -> float:
         """Return the date on which a user event was handled; infinity without a receipt."""
         receipt = self.receipt_of(event)
-        return receipt.call / 1000 if receipt and receipt.call else inf  # see `called`
+        return inf if receipt is None else date_of(receipt)
+
+    def receipts_that_fit(self, event: object) -> list[Item]:
+        """Return a user event's receipt; for a stored result, all with its Lamport time.
+
+        A stored result lacks the payload, from which the digest is made.
+        """
+        if isinstance(event, PastEvent) and event.kind == "user":
+            return [it for it in self.replacements.receipts() if it.ltime == event.ltime]
+        receipt = self.receipt_of(event)
+        return [] if receipt is None else [receipt]
 
     def restore(self, receipts: Iterable[Item]) -> None:
         """Take back the receipts that `Replacements.receipts` has returned before a restart."""
@@ -623,6 +634,11 @@ def _lane(item: Item | ItemQuestion) -> bytes:
 def _is_withdrawn(item: Item) -> bool:
     """Whether an item is a notice that is no longer true, and so must not use up a receipt."""
     return item.kind in NOTICES and item.ended_at < inf
+
+
+def date_of(receipt: Item) -> float:
+    """Return the date of a receipt's call, which `Ledger.called` has made its number."""
+    return receipt.call / 1000 if receipt.call else inf
 
 
 def _call_number(receipt: Item) -> int:

@@ -103,7 +103,8 @@ class Passing:
         rows = chain(self._table.ended, self._table.failed.values())
         later = (row for row in rows if _ltime_of(row) > ltime and row.ended_at >= since)
         called = (row.event for row in later if row.attempts or row.state in HANDLED)
-        has_run_earlier = partial(self._poller.has_run_across_partition, before=failure.arrived_at)
+        arrived_at = failure.arrived_at or since  # a stored failure has no date of arrival
+        has_run_earlier = partial(self._poller.has_run_across_partition, before=arrived_at)
         if not all(map(has_run_earlier, called)):
             return True
         return self._has_called(from_ltime=ltime + 1, since=since)

@@ -16,9 +16,9 @@ from serfd.agent import asking
 from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer, Topic
 from serfd.events import MemberEvent, UserEvent
-from serfd.plugin_host.once.change_history import Item, digest_of, user_item
+from serfd.plugin_host.once.change_history import Item, user_item
 from serfd.plugin_host.once.far_events import FarEvents
-from serfd.plugin_host.once.ledger import PAUSE, Ledger, Poll
+from serfd.plugin_host.once.ledger import PAUSE, Ledger, Poll, date_of
 from serfd.plugin_host.once.member_view import MemberView
 from serfd.plugin_host.once.messages import GOES_LAST, ITEMS_MAX, OnceAnswer, OnceQuestion, Purpose
 from serfd.plugin_host.once.peers import Lack
@@ -63,9 +63,10 @@ class Poller:
         Such an event has passed no later one, however high its Lamport time. Clocks may differ or
         be set, so the date is not consulted for an event that gossip has brought as it was sent.
         """
-        if not isinstance(event, UserEvent) or self._ledger.handled_at(event) >= before:
-            return False
-        return digest_of(event) in self._far_events
+        receipts = self._ledger.receipts_that_fit(event)
+        return bool(receipts) and all(
+            receipt.digest in self._far_events and date_of(receipt) < before for receipt in receipts
+        )
 
     async def ask_before_call(
         self, poll: Poll, event: MemberEvent | UserEvent, waiting: Callable[[], Iterable[object]]

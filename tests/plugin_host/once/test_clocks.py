@@ -25,9 +25,9 @@ def offsets(monkeypatch):
 
 
 @pytest.fixture
-def site(serf_cluster, tmp_path, offsets, snapshots):
+def site(request, serf_cluster, tmp_path, offsets, snapshots):
     """The member n2 has had one event, and is down."""
-    cluster = serf_cluster(3, state_dir=str(tmp_path / "state"))
+    cluster = serf_cluster(3, seed=getattr(request, "param", 1), state_dir=str(tmp_path / "state"))
     cluster.run(5)
     site = Site(cluster)
     site.send("first", name="first")
@@ -68,6 +68,7 @@ def test_an_event_stays_superseded_when_the_clocks_are_set_forward(site, offsets
     assert site.calls == ["n1:v2"]
 
 
+@pytest.mark.parametrize("site", range(4), indirect=True)  # seeds: it matters whom n2 asks
 @pytest.mark.parametrize("restarts", [False, True])
 def test_earlier_calls_behind_a_partition_pass_no_failed_event(site, restarts):
     cluster = site.cluster

@@ -136,7 +136,7 @@ def test_a_claim_waits_for_older_events_unless_the_other_member_only_lags(n1, n2
     for handled in 4, 6, 5:
         ask(n1, poll := claim_deploy(n1, 7), n2, 0, *map(deploy, (4, 5, 6, 7)))
         waits.append(poll.must_wait)
-        call(n1, claim_deploy(n1, handled), 0)
+        call(n1, claim_deploy(n1, handled), 1)
     assert waits == [True, True, False]
 
 
