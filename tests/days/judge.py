@@ -191,9 +191,17 @@ class _Judge:
         is_cut = record.has_step(CUTS, record.peers(run.host, run.table), since=before.began)
         if not has_failed and not (retries and is_cut):
             return False
-        attempts = sum(other.host == run.host and other.part == run.part for other in earlier_runs)
+        attempts = sum(self._uses_up_attempt(other, run) for other in earlier_runs)
         attempts_per_round = 1 + record.tables[run.table].get("event_retries", 0)
         return attempts < (1 + retries) * attempts_per_round
+
+    def _uses_up_attempt(self, earlier, run):
+        """A reload gives a hook its `event_retries` anew. A script's records keep their count."""
+        is_reloaded = self._record.has_step(
+            ["reload"], [run.host], since=earlier.began, until=run.began
+        )
+        is_renewed = is_reloaded and run.table not in ("my_script", "my_pair")
+        return (earlier.host, earlier.part) == (run.host, run.part) and not is_renewed
 
     # The reports
 

@@ -92,6 +92,17 @@ def test_a_failed_event_gets_no_more_attempts_than_the_table_allows():
     assert day.broken() == {Rule.NO_REPEAT}
 
 
+@pytest.mark.parametrize(("table", "broken"), [("my_hook", set()), ("my_script", {Rule.NO_REPEAT})])
+def test_a_reload_renews_the_attempts_of_a_hook(table, broken):
+    day = day_with_listed_failure(table=table, event_retries=1)
+    day.step("reload")
+    day.run(1, "fail")
+    day.run(1, "fail")
+    assert day.broken() == broken
+    day.run(1, "fail")
+    assert day.broken() == {Rule.NO_REPEAT}
+
+
 def test_with_once_a_second_host_may_repeat_a_success_only_after_an_alarm():
     day = MadeUpDay(once=True)
     day.send(chosen=["n1", "n2"])
