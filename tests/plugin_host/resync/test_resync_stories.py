@@ -24,7 +24,6 @@ def test_a_story_ends_right(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.xfail(strict=True, reason="the missing file counts as an outage, so no join comes")
 def test_a_list_that_only_renames_gets_a_member_whose_first_role_changes_at_once():
     assert not play(draw(SECOND_ROLE)).fault
 
